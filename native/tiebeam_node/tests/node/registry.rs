@@ -1052,9 +1052,13 @@ async fn names_return_after_cluster_restart() {
     let on_a = a.cluster(settings()).await.unwrap();
     let local = on_a.registry();
     await_registered(&local, "other", other.pid()).await;
+    await_registered(&local, "own", own.pid()).await;
+    // The peer applies changes in order, so it then has the new server's entries only.
+    local.register("later", own.pid()).await.unwrap();
+    await_registered(&remote, "later", own.pid()).await;
+    assert_eq!(remote.whereis("own").as_ref(), Some(own.pid()));
+    drop(own);
     free(&remote, "own").await;
-    local.register("own", own.pid()).await.unwrap();
-    await_registered(&remote, "own", own.pid()).await;
     stop([a, b]).await;
 }
 
