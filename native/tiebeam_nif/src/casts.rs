@@ -7,7 +7,8 @@ use tiebeam_core::placement::casts::{
     self, Exchange, Exit, Fetch, Leftover, Owner, Route, Stopping,
 };
 
-use crate::dynamic_supervisor::{millis, mirror};
+use crate::dynamic_supervisor::millis;
+use crate::mirror::mirror;
 
 mirror!(OwnerTerm, Owner: Serving, Draining, Pending, Down);
 mirror!(ExchangeTerm, Exchange: Asked, Empty, Last, More);

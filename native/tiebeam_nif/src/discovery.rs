@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustler::{Atom, Error, NifMap, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc, Term};
+use rustler::{Atom, Error, NifMap, NifResult, NifTaggedEnum, ResourceArc, Term};
 use tiebeam_core::discovery::{
     self, Basename, Candidates, DialFailure, Json, Lookup, Outage, PodNames, PodNaming, Sources,
 };
 use tiebeam_core::{Duration, Instant, Kind};
 
-use crate::dynamic_supervisor::mirror;
+use crate::mirror::mirror;
 
 mod atoms {
     rustler::atoms! { ok, address, pod, hostname }

@@ -5,39 +5,23 @@ pub(crate) mod partition;
 pub(crate) mod replica;
 
 use rustler::types::tuple::get_tuple;
-use rustler::{NifMap, NifUnitEnum, Term};
+use rustler::{NifMap, NifResult, Term};
 use tiebeam_core::Duration;
 use tiebeam_core::dynamic_supervisor::partition::Ticket;
 use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
 use tiebeam_core::dynamic_supervisor::{self, CallFailure, Exit, ExitFacts, ExitReason, Phase};
 
-/// Declares an atom enum that mirrors a core enum.
-macro_rules! mirror {
-    ($term:ident, $core:ident: $($variant:ident),+) => {
-        #[derive(NifUnitEnum)]
-        pub(crate) enum $term {
-            $($variant),+
-        }
-
-        impl From<$term> for $core {
-            fn from(term: $term) -> Self {
-                match term {
-                    $($term::$variant => Self::$variant),+
-                }
-            }
-        }
-    };
-}
-
-pub(crate) use mirror;
+use crate::mirror::{ToTerm, mirror};
 
 mirror!(FailureTerm, CallFailure: NotDelivered, NoReceipt, Exited, Killed, Disconnected);
 mirror!(PhaseTerm, Phase: Start, Continue, Run);
-mirror!(
-    ExitTerm,
-    Exit: Normal, Shutdown, Aborted, Crashed, Displaced, NameTaken, Ignored, StartFailed,
-    MissingCode, Interrupted
-);
+
+mirror! {
+    both Exit {
+        Normal, Shutdown, Aborted, Crashed, Displaced, NameTaken, Ignored, StartFailed, MissingCode,
+        Interrupted,
+    }
+}
 
 /// Maximum depth of the supervision tree in which a failed start's cause is looked for.
 const MAX_TREE_DEPTH: usize = 32;
@@ -53,7 +37,7 @@ struct FactsTerm {
 
 /// `classify_exit(reason, facts) :: exit`
 #[rustler::nif]
-fn classify_exit(reason: Term<'_>, term: FactsTerm) -> ExitTerm {
+fn classify_exit(reason: Term<'_>, term: FactsTerm) -> NifResult<Term<'_>> {
     let phase = Phase::from(term.phase);
     let depth = if phase == Phase::Start {
         MAX_TREE_DEPTH
@@ -73,18 +57,7 @@ fn classify_exit(reason: Term<'_>, term: FactsTerm) -> ExitTerm {
     let mut facts = ExitFacts::new(shape, phase);
     (facts.is_interrupted, facts.is_displaced) = (term.interrupted, term.displaced);
     (facts.is_code_missing, facts.is_link_warned) = (term.missing_code, term.link_warned);
-    match facts.classify() {
-        Exit::Normal => ExitTerm::Normal,
-        Exit::Shutdown => ExitTerm::Shutdown,
-        Exit::Aborted => ExitTerm::Aborted,
-        Exit::Crashed => ExitTerm::Crashed,
-        Exit::Displaced => ExitTerm::Displaced,
-        Exit::NameTaken => ExitTerm::NameTaken,
-        Exit::Ignored => ExitTerm::Ignored,
-        Exit::StartFailed => ExitTerm::StartFailed,
-        Exit::MissingCode => ExitTerm::MissingCode,
-        Exit::Interrupted => ExitTerm::Interrupted,
-    }
+    facts.classify().to_term(reason.get_env())
 }
 
 /// Unwraps a supervisor's `{shutdown, {failed_to_start_child, Id, Cause}}`.

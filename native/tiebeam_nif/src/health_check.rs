@@ -1,10 +1,10 @@
 //! Bindings for [`tiebeam_core::health`]. The typespecs are in `lib/tiebeam/native.ex`.
 
-use rustler::{NifMap, NifTaggedEnum, NifUnitEnum};
+use rustler::{NifMap, NifTaggedEnum};
 use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::raft::group::{Phase, Readiness};
 
-use crate::dynamic_supervisor::mirror;
+use crate::mirror::mirror;
 
 mirror!(ReadinessTerm, Readiness: Founding, Alone, Joining, Ready);
 mirror!(PhaseTerm, Phase: Starting, Running, Stopping);

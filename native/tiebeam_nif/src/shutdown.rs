@@ -1,11 +1,12 @@
 //! Bindings for [`tiebeam_core::shutdown`]. All times are in milliseconds. The typespecs are in
 //! `lib/tiebeam/native.ex`.
 
-use rustler::{NifMap, NifUnitEnum};
+use rustler::{Encoder, Env, NifMap, NifResult, Term};
 use tiebeam_core::shutdown::{Step, StopPlan};
 use tiebeam_core::{Duration, Instant};
 
-use crate::dynamic_supervisor::{millis, mirror};
+use crate::dynamic_supervisor::millis;
+use crate::mirror::{FromTerm, ToTerm, mirror};
 
 mirror!(StepTerm, Step: Backlog, Requests, State, Exit, Leave);
 
@@ -33,6 +34,18 @@ impl From<StopPlan> for PlanTerm {
             elapsed: millis(plan.elapsed),
             stalled: millis(plan.stalled),
         }
+    }
+}
+
+impl FromTerm for StopPlan {
+    fn from_term(term: Term<'_>) -> NifResult<Self> {
+        term.decode::<PlanTerm>().map(Self::from)
+    }
+}
+
+impl ToTerm for StopPlan {
+    fn to_term<'a>(&self, env: Env<'a>) -> NifResult<Term<'a>> {
+        Ok(PlanTerm::from(*self).encode(env))
     }
 }
 

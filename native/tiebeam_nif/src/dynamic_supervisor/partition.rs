@@ -9,12 +9,11 @@ use std::sync::Mutex;
 
 use rustler::{Env, Error, NifMap, NifResult, ResourceArc, Term};
 use tiebeam_core::dynamic_supervisor::Limits;
-use tiebeam_core::dynamic_supervisor::partition::{Partition, Settings};
+use tiebeam_core::dynamic_supervisor::partition::{Event, Partition, Settings};
 use tiebeam_core::{Duration, Instant};
 
+use crate::mirror::{FromTerm, ToTerm};
 use crate::terms::node_name;
-use effect::{EffectTerm, encode_effect};
-use event::EventTerm;
 
 pub(crate) struct PartitionResource(Mutex<Partition>);
 
@@ -33,7 +32,7 @@ struct SettingsTerm<'a> {
 }
 
 /// `{effects, deadline | nil, child_count}`. Instants are in microseconds.
-type Stepped<'a> = (Vec<EffectTerm<'a>>, Option<u64>, usize);
+type Stepped<'a> = (Term<'a>, Option<u64>, usize);
 
 /// `partition_new(settings) :: partition`
 #[rustler::nif]
@@ -54,7 +53,7 @@ fn partition_step<'a>(
     env: Env<'a>,
     partition: ResourceArc<PartitionResource>,
     now: u64,
-    event: EventTerm<'a>,
+    event: Term<'a>,
 ) -> NifResult<Stepped<'a>> {
     step(env, &partition, now, event)
 }
@@ -65,7 +64,7 @@ fn partition_step_long<'a>(
     env: Env<'a>,
     partition: ResourceArc<PartitionResource>,
     now: u64,
-    event: EventTerm<'a>,
+    event: Term<'a>,
 ) -> NifResult<Stepped<'a>> {
     step(env, &partition, now, event)
 }
@@ -74,14 +73,13 @@ fn step<'a>(
     env: Env<'a>,
     resource: &PartitionResource,
     now: u64,
-    event: EventTerm<'a>,
+    event: Term<'a>,
 ) -> NifResult<Stepped<'a>> {
+    let event = Event::from_term(event)?;
     let poisoned = |_| Error::RaiseAtom("panicked_before");
     let mut partition = resource.0.lock().map_err(poisoned)?;
     let mut effects = Vec::new();
-    partition.handle(Instant::from_micros(now), event.into(), &mut effects);
-    let effects = effects.into_iter().map(|effect| encode_effect(env, effect));
-    let effects = effects.collect::<NifResult<_>>()?;
+    partition.handle(Instant::from_micros(now), event, &mut effects);
     let deadline = partition.deadline().map(Instant::as_micros);
-    Ok((effects, deadline, partition.child_count()))
+    Ok((effects.to_term(env)?, deadline, partition.child_count()))
 }

@@ -1,11 +1,11 @@
 //! Bindings for [`tiebeam_core::placement::crash_loop`]. All times are in milliseconds. The
 //! typespecs are in `lib/tiebeam/native.ex`.
 
-use rustler::{NifMap, NifUnitEnum};
+use rustler::NifMap;
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event, Phase};
 use tiebeam_core::{Duration, Instant};
 
-use crate::dynamic_supervisor::mirror;
+use crate::mirror::mirror;
 
 mirror!(EventTerm, Event: Starting, Started, Failed, Exceeded, Finished, Stopped, Woke);
 mirror!(PhaseTerm, Phase: Down, Starting, Running);

@@ -3,12 +3,11 @@
 
 use std::sync::Mutex;
 
-use rustler::{Error, NifMap, NifResult, NifTaggedEnum, ResourceArc};
+use rustler::{Env, Error, NifMap, NifResult, ResourceArc, Term};
 use tiebeam_core::placement::release::{Action, Event, Mode, Release, Settings};
 use tiebeam_core::{Duration, Instant};
 
-use crate::dynamic_supervisor::millis;
-use crate::shutdown::PlanTerm;
+use crate::mirror::{FromTerm, ToTerm, mirror};
 
 pub(crate) struct Releasing(Mutex<Release>);
 
@@ -21,67 +20,32 @@ struct SettingsTerm {
     exit_timeout: Option<u64>,
 }
 
-#[derive(NifTaggedEnum)]
-pub(crate) enum ModeTerm {
-    Optional,
-    Drain,
-    Stop(PlanTerm),
+mirror! {
+    both Mode { Optional, Drain, Stop(plan), }
 }
 
-impl From<ModeTerm> for Mode {
-    fn from(term: ModeTerm) -> Self {
-        match term {
-            ModeTerm::Optional => Self::Optional,
-            ModeTerm::Drain => Self::Drain,
-            ModeTerm::Stop(plan) => Self::Stop(plan.into()),
-        }
+mirror! {
+    decode Event { Woke, Progress, Waiting, Finished, Taken, Stored, Failed, Escalated(mode), }
+}
+
+mirror! {
+    encode Action {
+        Hold, Admit, PassOn, Shed, Abandon, TakeState, Store, Stop, Kill, Resume, GiveUp,
+        Stalled(total),
     }
-}
-
-impl From<Mode> for ModeTerm {
-    fn from(mode: Mode) -> Self {
-        match mode {
-            Mode::Optional => Self::Optional,
-            Mode::Drain => Self::Drain,
-            Mode::Stop(plan) => Self::Stop(plan.into()),
-        }
-    }
-}
-
-#[derive(NifTaggedEnum)]
-enum EventTerm {
-    Woke,
-    Progress,
-    Waiting,
-    Finished,
-    Taken,
-    Stored,
-    Failed,
-    Escalated(ModeTerm),
-}
-
-#[derive(NifTaggedEnum)]
-enum ActionTerm {
-    Hold,
-    Admit,
-    PassOn,
-    Shed,
-    Abandon,
-    TakeState,
-    Store,
-    Stop,
-    Kill,
-    Resume,
-    GiveUp,
-    Stalled(u64),
 }
 
 /// The actions, and the next deadline.
-type Stepped = (Vec<ActionTerm>, Option<u64>);
+type Stepped<'a> = (Term<'a>, Option<u64>);
 
 /// `release_new(settings, mode) :: {release, {actions, deadline | nil}}`. Its clock starts at 0.
 #[rustler::nif]
-fn release_new(settings: SettingsTerm, mode: ModeTerm) -> (ResourceArc<Releasing>, Stepped) {
+fn release_new<'a>(
+    env: Env<'a>,
+    settings: SettingsTerm,
+    mode: Term<'a>,
+) -> NifResult<(ResourceArc<Releasing>, Stepped<'a>)> {
+    let mode = Mode::from_term(mode)?;
     let exit_timeout = settings.exit_timeout.map(Duration::from_millis);
     let settings = Settings {
         has_state: settings.has_state,
@@ -89,46 +53,28 @@ fn release_new(settings: SettingsTerm, mode: ModeTerm) -> (ResourceArc<Releasing
         exit_timeout: exit_timeout.unwrap_or(Duration::MAX),
     };
     let mut actions = Vec::new();
-    let release = Release::new(Instant::ZERO, settings, mode.into(), &mut actions);
-    let stepped = stepped(&release, actions);
-    (ResourceArc::new(Releasing(Mutex::new(release))), stepped)
+    let release = Release::new(Instant::ZERO, settings, mode, &mut actions);
+    let stepped = stepped(env, &release, actions)?;
+    Ok((ResourceArc::new(Releasing(Mutex::new(release))), stepped))
 }
 
 /// `release_step(release, now, event) :: {actions, deadline | nil}`
 #[rustler::nif]
-fn release_step(release: ResourceArc<Releasing>, now: u64, event: EventTerm) -> NifResult<Stepped> {
-    let event = match event {
-        EventTerm::Woke => Event::Woke,
-        EventTerm::Progress => Event::Progress,
-        EventTerm::Waiting => Event::Waiting,
-        EventTerm::Finished => Event::Finished,
-        EventTerm::Taken => Event::Taken,
-        EventTerm::Stored => Event::Stored,
-        EventTerm::Failed => Event::Failed,
-        EventTerm::Escalated(mode) => Event::Escalated(mode.into()),
-    };
+fn release_step<'a>(
+    env: Env<'a>,
+    release: ResourceArc<Releasing>,
+    now: u64,
+    event: Term<'a>,
+) -> NifResult<Stepped<'a>> {
+    let event = Event::from_term(event)?;
     let release = release.0.lock();
     let mut release = release.map_err(|_| Error::RaiseAtom("panicked_before"))?;
     let mut actions = Vec::new();
     release.step(Instant::from_millis(now), event, &mut actions);
-    Ok(stepped(&release, actions))
+    stepped(env, &release, actions)
 }
 
-fn stepped(release: &Release, actions: Vec<Action>) -> Stepped {
-    let term = |action| match action {
-        Action::Hold => ActionTerm::Hold,
-        Action::Admit => ActionTerm::Admit,
-        Action::PassOn => ActionTerm::PassOn,
-        Action::Shed => ActionTerm::Shed,
-        Action::Abandon => ActionTerm::Abandon,
-        Action::TakeState => ActionTerm::TakeState,
-        Action::Store => ActionTerm::Store,
-        Action::Stop => ActionTerm::Stop,
-        Action::Kill => ActionTerm::Kill,
-        Action::Resume => ActionTerm::Resume,
-        Action::GiveUp => ActionTerm::GiveUp,
-        Action::Stalled(total) => ActionTerm::Stalled(millis(total)),
-    };
+fn stepped<'a>(env: Env<'a>, release: &Release, actions: Vec<Action>) -> NifResult<Stepped<'a>> {
     let deadline = release.deadline().map(|at| at.as_micros().div_ceil(1000));
-    (actions.into_iter().map(term).collect(), deadline)
+    Ok((actions.to_term(env)?, deadline))
 }

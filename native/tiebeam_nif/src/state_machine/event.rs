@@ -1,12 +1,12 @@
 //! A replica's events and answers as Elixir terms.
 
-use rustler::{Binary, Error, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc};
+use rustler::{Binary, Error, NifResult, NifTaggedEnum, ResourceArc};
 use tiebeam_core::raft::group::Read;
 use tiebeam_core::state_machine::{Answer, Event, Failure, Reply};
 
 use super::{StoreError, instant};
-use crate::dynamic_supervisor::mirror;
 use crate::listing::Listing;
+use crate::mirror::mirror;
 
 mirror!(FailureTerm, Failure: Differs, Full, Unknown, Other);
 

@@ -5,7 +5,7 @@ use rustler::{Binary, NifMap, NifUnitEnum};
 use tiebeam_core::health::failing::{self, Failure, Kind, printable};
 use tiebeam_core::health::problems::{Facts, Problem, Voters};
 
-use crate::dynamic_supervisor::mirror;
+use crate::mirror::mirror;
 
 mirror!(KindTerm, Kind: Singleton, Pool, Ring, Child);
 
