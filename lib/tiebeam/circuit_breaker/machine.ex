@@ -8,9 +8,10 @@ defmodule Tiebeam.CircuitBreaker.Machine do
   # doubles as a call's permit, because a result counts only in the phase that admitted the call.
   #
   # At `overdue_at`, the running trials start another cooldown. Their results still count, or a slow
-  # service could never close the breaker.
+  # service could never close the breaker. After that cooldown they lose their places, which also
+  # starts an epoch. `changed_in` is the epoch of the last phase change.
   @enforce_keys [:failures, :cooldown, :trials]
-  defstruct @enforce_keys ++ [phase: {:closed, 0}, epoch: 0, overdue_at: 0]
+  defstruct @enforce_keys ++ [phase: {:closed, 0}, epoch: 0, changed_in: 0, overdue_at: 0]
 
   # Minimum time that a trial gets, so that a short cooldown does not pile up slow calls.
   @min_trial_time 1_000
@@ -26,6 +27,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
           trials: pos_integer,
           phase: phase,
           epoch: epoch,
+          changed_in: epoch,
           overdue_at: integer
         }
 
@@ -45,7 +47,7 @@ defmodule Tiebeam.CircuitBreaker.Machine do
         machine |> transition({:half_open, 0, 0}) |> admit_trial(now)
 
       {{:half_open, _overdue, n}, _over} ->
-        admit_trial(%{machine | phase: {:half_open, 0, n}}, now)
+        admit_trial(%{machine | phase: {:half_open, 0, n}, epoch: machine.epoch + 1}, now)
     end
   end
 
@@ -65,8 +67,11 @@ defmodule Tiebeam.CircuitBreaker.Machine do
 
   @doc "Records the result of a call; `:abandoned` says nothing about the service."
   @spec record_outcome(t, epoch, :succeeded | :failed | :abandoned, now :: integer) :: t
-  def record_outcome(%{epoch: epoch, phase: phase} = machine, epoch, outcome, now) do
-    case {phase, outcome} do
+  def record_outcome(%{epoch: epoch, changed_in: changed_in} = machine, permit, outcome, now)
+      when permit >= changed_in and permit <= epoch do
+    freed = if permit == epoch, do: 1, else: 0
+
+    case {machine.phase, outcome} do
       {{:closed, _}, :succeeded} ->
         %{machine | phase: {:closed, 0}}
 
@@ -80,13 +85,13 @@ defmodule Tiebeam.CircuitBreaker.Machine do
         transition(machine, {:closed, 0})
 
       {{:half_open, running, n}, :succeeded} ->
-        %{machine | phase: {:half_open, max(running - 1, 0), n + 1}}
+        %{machine | phase: {:half_open, running - freed, n + 1}}
 
       {{:half_open, _, _}, :failed} ->
         open(machine, now)
 
       {{:half_open, running, n}, :abandoned} ->
-        %{machine | phase: {:half_open, max(running - 1, 0), n}}
+        %{machine | phase: {:half_open, running - freed, n}}
 
       _no_change ->
         machine
@@ -104,5 +109,8 @@ defmodule Tiebeam.CircuitBreaker.Machine do
 
   defp open(machine, now), do: transition(machine, {:open, now + machine.cooldown})
 
-  defp transition(machine, phase), do: %{machine | phase: phase, epoch: machine.epoch + 1}
+  defp transition(machine, phase) do
+    epoch = machine.epoch + 1
+    %{machine | phase: phase, epoch: epoch, changed_in: epoch}
+  end
 end

@@ -35,7 +35,7 @@ enum State {
         until: Duration,
     },
     HalfOpen {
-        /// Trial calls in progress.
+        /// Trial calls in progress that still hold their places.
         running: u32,
         /// Trial calls that succeeded.
         successes: u32,
@@ -50,8 +50,10 @@ enum State {
 pub(super) struct Machine {
     settings: BreakerSettings,
     state: State,
-    /// Incremented on every state change.
+    /// Incremented on every state change, and when overdue trial calls lose their places.
     epoch: u64,
+    /// The epoch of the last state change.
+    changed_in: u64,
 }
 
 impl Machine {
@@ -60,6 +62,7 @@ impl Machine {
             settings,
             state: State::Closed { failures: 0 },
             epoch: 0,
+            changed_in: 0,
         }
     }
 
@@ -70,7 +73,10 @@ impl Machine {
                 return Err(until - now);
             }
             match &mut self.state {
-                State::HalfOpen { running, .. } => *running = 0,
+                State::HalfOpen { running, .. } => {
+                    *running = 0;
+                    self.epoch += 1;
+                }
                 _ => self.change(State::HalfOpen {
                     running: 0,
                     successes: 0,
@@ -95,7 +101,7 @@ impl Machine {
 
     /// Records a successful call.
     pub(super) fn succeeded(&mut self, permit: &Permit) {
-        if permit.epoch != self.epoch {
+        if permit.epoch < self.changed_in {
             return;
         }
         match &mut self.state {
@@ -103,7 +109,9 @@ impl Machine {
             State::HalfOpen {
                 running, successes, ..
             } => {
-                *running = running.saturating_sub(1);
+                if permit.epoch == self.epoch {
+                    *running -= 1;
+                }
                 *successes += 1;
                 if *successes >= self.settings.trials {
                     self.change(State::Closed { failures: 0 });
@@ -115,7 +123,7 @@ impl Machine {
 
     /// Records a failed call.
     pub(super) fn failed(&mut self, permit: &Permit, now: Duration) {
-        if permit.epoch != self.epoch {
+        if permit.epoch < self.changed_in {
             return;
         }
         let opens = match &mut self.state {
@@ -137,7 +145,7 @@ impl Machine {
         if permit.epoch == self.epoch
             && let State::HalfOpen { running, .. } = &mut self.state
         {
-            *running = running.saturating_sub(1);
+            *running -= 1;
         }
     }
 
@@ -165,6 +173,7 @@ impl Machine {
     fn change(&mut self, state: State) {
         self.state = state;
         self.epoch += 1;
+        self.changed_in = self.epoch;
     }
 }
 
@@ -214,57 +223,84 @@ mod tests {
         });
     }
 
-    /// Under random events, no call is admitted during the cooldown, and a half-open breaker never
-    /// exceeds its trial limit until a trial is overdue.
+    /// Under random events, no call is admitted during a cooldown, and a half-open breaker never
+    /// exceeds its trial limit. A trial keeps its place until it ends, or until it is overdue and
+    /// the cooldown that follows has expired.
     #[test]
     fn invariants_hold_under_random_events() {
-        for seed in 0..200 {
-            let mut random = Random::from_seed(seed);
-            let mut machine = Machine::new(SETTINGS);
-            let mut now = Duration::ZERO;
-            let mut running: Vec<(Permit, BreakerState)> = Vec::new();
-            let mut overdue_epoch = None;
-            for step in 0..400 {
-                now += Duration::from_millis(random.below(4_000));
-                let before = machine.state(now);
-                if matches!(machine.state, State::HalfOpen { .. }) && before == BreakerState::Open {
-                    overdue_epoch = Some(machine.epoch);
-                }
-                let context = format!("seed {seed}, step {step}");
-                match random.below(5) {
-                    0 | 1 => match machine.admit(now) {
-                        Ok(permit) => {
-                            assert_ne!(before, BreakerState::Open, "{context}");
-                            running.push((permit, machine.state(now)));
-                        }
-                        Err(delay) => {
-                            assert_ne!(before, BreakerState::Closed, "{context}");
-                            assert!(delay <= SETTINGS.pause, "{context}");
-                        }
-                    },
-                    choice if !running.is_empty() => {
-                        let index = random.below(running.len() as u64) as usize;
-                        let (permit, _) = running.swap_remove(index);
-                        match choice {
-                            2 => machine.succeeded(&permit),
-                            3 => machine.failed(&permit, now),
-                            _ => machine.cancel(&permit),
-                        }
-                    }
-                    _ => {}
-                }
-                let trials = running
-                    .iter()
-                    .filter(|(permit, state)| {
-                        permit.epoch == machine.epoch && *state == BreakerState::HalfOpen
-                    })
-                    .count();
-                let is_overdue = overdue_epoch == Some(machine.epoch);
-                assert!(
-                    is_overdue || trials <= SETTINGS.trials as usize,
-                    "{context}"
-                );
+        // Only long steps leave trials running for two cooldowns.
+        for max_step in [4_000, 40_000] {
+            for seed in 0..200 {
+                check_random_events(seed, max_step);
             }
+        }
+    }
+
+    /// An admitted call that has not ended.
+    struct Call {
+        permit: Permit,
+        /// Whether it counts against the trial limit.
+        holds_place: bool,
+    }
+
+    fn check_random_events(seed: u64, max_step: u64) {
+        let mut random = Random::from_seed(seed);
+        let mut machine = Machine::new(SETTINGS);
+        let mut now = Duration::ZERO;
+        let mut last_trial = now;
+        let mut running: Vec<Call> = Vec::new();
+        let trials = |running: &[Call]| running.iter().filter(|call| call.holds_place).count();
+        let free_places = |running: &mut [Call]| {
+            for call in running {
+                call.holds_place = false;
+            }
+        };
+        for step in 0..400 {
+            now += Duration::from_millis(random.below(max_step));
+            let before = machine.state(now);
+            let context = format!("seed {seed}, steps of up to {max_step} ms, step {step}");
+            let overdue_at = last_trial + SETTINGS.pause;
+            let is_cooling = (overdue_at..overdue_at + SETTINGS.pause).contains(&now);
+            if trials(&running) > 0 {
+                assert_eq!(before == BreakerState::Open, is_cooling, "{context}");
+            }
+            match random.below(5) {
+                0 | 1 => match machine.admit(now) {
+                    Ok(permit) => {
+                        assert_ne!(before, BreakerState::Open, "{context}");
+                        let holds_place = before == BreakerState::HalfOpen;
+                        if holds_place {
+                            if now >= overdue_at + SETTINGS.pause {
+                                free_places(&mut running);
+                            }
+                            last_trial = now;
+                        }
+                        running.push(Call {
+                            permit,
+                            holds_place,
+                        });
+                    }
+                    Err(delay) => {
+                        assert_ne!(before, BreakerState::Closed, "{context}");
+                        assert!(delay <= SETTINGS.pause, "{context}");
+                    }
+                },
+                choice if !running.is_empty() => {
+                    let index = random.below(running.len() as u64) as usize;
+                    let Call { permit, .. } = running.swap_remove(index);
+                    match choice {
+                        2 => machine.succeeded(&permit),
+                        3 => machine.failed(&permit, now),
+                        _ => machine.cancel(&permit),
+                    }
+                    // The breaker has closed or reopened, which ends all trials.
+                    if !matches!(machine.state, State::HalfOpen { .. }) {
+                        free_places(&mut running);
+                    }
+                }
+                _ => {}
+            }
+            assert!(trials(&running) <= SETTINGS.trials as usize, "{context}");
         }
     }
 }
