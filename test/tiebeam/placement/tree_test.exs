@@ -298,6 +298,7 @@ defmodule Tiebeam.Placement.TreeTest do
            steps \\ [suspend: [Versioned], code_change: [{Versioned, 2}], resume: [Versioned]]
          ) do
       Enum.each(Path.wildcard("#{:code.lib_dir()}/sasl-*/ebin"), &Code.append_path/1)
+      Code.ensure_loaded!(:release_handler)
 
       assert apply(:release_handler_1, :eval_script, [
                [:point_of_no_return | steps],
