@@ -207,6 +207,27 @@ defmodule Parity.SharingTest do
     leave(c, [odd, owner], c.name)
   end
 
+  test "all callers reach one or all partitions of both languages", c do
+    owners = for kind <- @kinds, do: hd(of_kind(c, kind))
+    join(c, owners, :ring, c.name, %{})
+    await_partitions(c, owners)
+
+    replies =
+      for partition <- 0..7, caller = Enum.at(c.nodes, rem(partition, 4)) do
+        {owner, _token} = on(c.voter, Ring, :owner, [{Parity, c.name}, partition])
+        arguments = [c.name, partition, {:put, 0, partition}]
+        assert rpc(c, caller, :call_partition, arguments) == {:ok, {owner, nil}}
+        {owner, partition}
+      end
+
+    for caller <- c.nodes do
+      assert rpc(c, caller, :call_all, [c.name, {:get, 0}]) == {:ok, replies}
+      assert {:error, _reason} = rpc(c, caller, :call_partition, [c.name, 8, {:get, 0}])
+    end
+
+    leave(c, owners, c.name)
+  end
+
   for kind <- @kinds do
     test "a #{kind} owner refuses a key of another partition, and logs such a cast", c do
       [owner, _] = of_kind(c, unquote(kind))

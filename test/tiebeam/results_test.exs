@@ -69,6 +69,8 @@ defmodule Tiebeam.ResultsTest do
 
     for {result, reason} <- [
           {Ring.cast(work, 1, :hello), :no_owner},
+          {Ring.call_partition(work, 0, :hello, 10), :never_started},
+          {Ring.call_all(work, :hello, 10), :never_started},
           {Pool.cast(work, :hello), :no_worker},
           {Singleton.cast(work, :hello, 10), :never_started},
           {DynamicSupervisor.cast(work, 1, :hello, 10), :never_started},
@@ -105,6 +107,15 @@ defmodule Tiebeam.ResultsTest do
       stop_supervised!(unquote(kind))
       assert call(unquote(kind), work, :hello, 10) == {:error, unquote(outage)}
     end
+  end
+
+  test "calls by partition fail like calls by key", %{work: work} do
+    start(Ring, work)
+    assert Ring.call_partition(work, 1, :hello, 30_000) == {:error, :no_such_partition}
+    calls = [&Ring.call_partition(work, 0, &1, &2), &Ring.call_all(work, &1, &2)]
+    for call <- calls, error <- @rejections, do: assert(call.(error, 30_000) == error)
+    stop_supervised!(Ring)
+    for call <- calls, do: assert(call.(:hello, 10) == {:error, :no_owner})
   end
 
   test "a node that resumes from its disk reports an outage" do

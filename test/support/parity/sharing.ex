@@ -125,6 +125,11 @@ defmodule Support.Parity.Sharing do
 
   defp key(request), do: elem(request, 1)
 
+  def call_partition(name, partition, request),
+    do: Ring.call_partition({Parity, name}, partition, request, @timeout)
+
+  def call_all(name, request), do: Ring.call_all({Parity, name}, request, @timeout)
+
   @doc "Casts a `:put` to a ring. The result is whether the key had an owner."
   def cast(name, key, value), do: {:ok, Ring.cast({Parity, name}, key, {:put, key, value}) == :ok}
 

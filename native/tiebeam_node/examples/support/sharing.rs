@@ -309,6 +309,25 @@ pub(crate) async fn start(app: &Application) -> Result<(), Box<dyn Error>> {
             Ok(ring.cast(key, &Request::Put(key, value)).is_ok())
         },
     );
+    export(
+        sharing,
+        "call_partition",
+        3,
+        |it, (name, partition, request): (String, u32, Request)| async move {
+            let ring = it.ring(&name, &it.lookup(&name).0);
+            let reply: Reply = ring.call_partition(partition, &request, TIMEOUT).await?;
+            Ok(reply)
+        },
+    );
+    export(
+        sharing,
+        "call_all",
+        2,
+        |it, (name, request): (String, Request)| async move {
+            let ring = it.ring(&name, &it.lookup(&name).0);
+            Ok(ring.call_all::<_, Reply>(&request, TIMEOUT).await?)
+        },
+    );
     export(sharing, "children", 1, |it, name: String| async move {
         let children = it.cluster.dynamic_supervisor(name).children().await?;
         Ok(Vec::from_iter(children.iter().map(|(id, _)| id.to_term())))

@@ -92,6 +92,15 @@ async fn known_failures_are_errors() {
             error(ring.call::<_, Term>("key", &1, BRIEF).await),
             "NoOwner",
         ),
+        (
+            error(ring.call_partition::<_, Term>(0, &1, BRIEF).await),
+            "NoOwner",
+        ),
+        (
+            error(ring.call_partition::<_, Term>(1, &1, BRIEF).await),
+            "NoSuchPartition",
+        ),
+        (error(ring.call_all::<_, Term>(&1, BRIEF).await), "NoOwner"),
         (error(pool.cast(Route::Any, &1)), "NoWorker"),
         (
             error(pool.call::<_, Term>(Route::Any, &1, BRIEF).await),

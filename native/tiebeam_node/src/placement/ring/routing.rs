@@ -26,6 +26,18 @@ impl Ring {
         self.route_among(key, self.participants().as_deref())
     }
 
+    /// Like [`Self::route`], but finds no owner unless the ring has `count` partitions.
+    pub(super) fn route_by(&self, key: &Name, count: u32) -> (u32, Option<SlotHolder>) {
+        let partition = partition(key.bytes(), count);
+        let owner = self.owner(partition).filter(|_| self.count() == count);
+        (partition, owner)
+    }
+
+    /// The partition count by which requests are routed.
+    pub(super) fn count(&self) -> u32 {
+        self.routing_count().unwrap_or(self.task.slots)
+    }
+
     fn route_among(
         &self,
         key: &Name,

@@ -141,6 +141,16 @@ async fn check_calls(fixture: &Fixture, nodes: &[usize], owners: &[usize]) {
             assert_eq!(reply, (owner, 8));
         }
     }
+    let replies: Vec<_> = owners.iter().map(|owner| (*owner, 8_i64)).collect();
+    for &at in nodes {
+        let ring = ring(fixture, at);
+        let all: Vec<(usize, i64)> = ring.call_all(&7, DEADLINE).await.unwrap();
+        assert_eq!(all, replies);
+        for (partition, expected) in (0..).zip(&replies) {
+            let reply: (usize, i64) = ring.call_partition(partition, &7, DEADLINE).await.unwrap();
+            assert_eq!(reply, *expected);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -403,4 +413,66 @@ async fn call_during_final_release_is_rejected() {
     let ((), reply) = tokio::join!(member.drain(), late);
     let refusal = Term::tuple([Term::atom("not_owner"), Term::atom(NAMES[0])]);
     assert_eq!(reply.unwrap(), Term::tuple([Term::atom("error"), refusal]));
+}
+
+/// Replies with its partition and key. For `Sum`, it adds up the partitions' numbers by calling them
+/// all. `FailIn` panics in that partition.
+struct Census(Ring);
+
+#[derive(serde::Serialize, serde::Deserialize)]
+enum Survey {
+    Identify,
+    Sum,
+    FailIn(u32),
+}
+
+impl RingHandler for Census {
+    type Call = Survey;
+    type Reply = (u32, Term);
+
+    async fn on_own(&self, _: u32, _: Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn on_release(&self, _: u32, _: ReleaseReason) {}
+
+    async fn handle_call(&self, partition: u32, key: Term, request: Survey) -> (u32, Term) {
+        match request {
+            Survey::Sum => {
+                let replies = self
+                    .0
+                    .call_all::<_, (u32, Term)>(&Survey::Identify, DEADLINE);
+                (replies.await.unwrap().iter().map(|it| it.0).sum(), key)
+            }
+            Survey::FailIn(failing) if failing == partition => panic!("on purpose"),
+            _ => (partition, key),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_are_called_by_number() {
+    let (node, cluster) = single_node().await;
+    let ring = cluster.ring("census", 4).settle(Duration::ZERO);
+    ring.start(Census(ring.clone())).unwrap();
+    let call_all =
+        async |request: Survey| ring.call_all::<_, (u32, Term)>(&request, DEADLINE).await;
+
+    // `test/tiebeam/ring/call_all_test.exs` expects the same keys.
+    let key = |number: i64| Term::tuple([Term::atom("$tiebeam_partition"), number.into()]);
+    let expected: Vec<_> = (0..).zip([2, 1, 8, 0].map(key)).collect();
+    assert_eq!(call_all(Survey::Identify).await.unwrap(), expected);
+
+    // The owners' count applies.
+    let other = cluster.ring("census", 2);
+    let last = other.call_partition::<_, (u32, Term)>(3, &Survey::Identify, DEADLINE);
+    assert_eq!(last.await.unwrap(), expected[3]);
+
+    // The handler's own key is among those that it calls.
+    let sum = ring.call_partition::<_, (u32, Term)>(1, &Survey::Sum, DEADLINE);
+    assert_eq!(sum.await.unwrap().0, 6);
+
+    let failed = call_all(Survey::FailIn(2)).await;
+    assert!(matches!(failed, Err(RingError::Failed(_))), "{failed:?}");
+    node.stop().await;
 }
