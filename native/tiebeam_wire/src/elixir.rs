@@ -5,6 +5,7 @@
 //! | `Date`, `Time`, `NaiveDateTime`, `DateTime` | [`Date`], [`Time`], [`NaiveDateTime`], [`DateTime`] |
 //! | `Decimal` | [`Decimal`] |
 //! | `Ecto.UUID` | [`Uuid`] |
+//! | `MapSet` | [`MapSet`] |
 //! | keyword list | [`Keyword`] |
 //! | iodata | [`Binary`](crate::Binary) |
 //! | any other struct | a struct with a [`struct_tag!`] field |
@@ -33,6 +34,7 @@ mod decimal;
 mod fields;
 mod inspect;
 mod keyword;
+mod map_set;
 mod struct_tag;
 mod uuid;
 
@@ -43,6 +45,7 @@ pub use calendar::{Date, DateTime, NaiveDateTime, Time};
 pub use decimal::Decimal;
 pub use inspect::{Inspect, inspect};
 pub use keyword::Keyword;
+pub use map_set::MapSet;
 
 /// A value is invalid, or the target type cannot represent it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

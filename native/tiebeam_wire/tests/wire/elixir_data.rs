@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tiebeam_wire::elixir::{Date, Decimal, Keyword, Time, Uuid, inspect};
+use tiebeam_wire::elixir::{Date, Decimal, Keyword, MapSet, Time, Uuid, inspect};
 use tiebeam_wire::encode::encode;
 use tiebeam_wire::value::{from_bytes, from_term, to_term, unbuffered};
 use tiebeam_wire::{Atom, Binary, Term};
@@ -384,4 +384,29 @@ fn inspect_is_bounded() {
     );
     let huge = Term::from(num_bigint::BigInt::from(1) << 1_000_000);
     assert_eq!(inspect(&huge).to_string(), "#Integer<1000001 bits>");
+}
+
+#[test]
+fn map_set_keeps_its_form_and_all_its_items() {
+    let set = |fields: &str| format!("#{{'__struct__' => 'Elixir.MapSet', {fields}}}");
+    let current = set("map => #{1 => [], 2 => []}");
+    let versioned = set("map => #{1 => [], 2 => []}, version => 2");
+    let numbers = MapSet::from_iter([1_u8, 2]);
+    assert_eq!(to_term(&numbers).unwrap(), term(&current));
+    for text in [current, versioned] {
+        let value = read::<MapSet<u8>>(&text).unwrap();
+        assert_eq!(value, numbers);
+        assert_eq!(to_term(&value).unwrap(), term(&text));
+    }
+
+    let other_struct = struct_text("Set", "map => #{1 => []}");
+    for text in ["[1, 2]", &other_struct, &set("map => #{a => []}")] {
+        assert!(read::<MapSet<u8>>(text).is_err(), "{text}");
+    }
+    let error = read::<MapSet<String>>(&set("map => #{a => [], <<\"a\">> => []}")).unwrap_err();
+    assert!(error.contains("become equal"), "{error}");
+
+    let one = MapSet::from_iter([1_u8]);
+    assert_eq!(serde_json::to_string(&one).unwrap(), "[1]");
+    assert_eq!(serde_json::from_str::<MapSet<u8>>("[1]").unwrap(), one);
 }

@@ -10,7 +10,7 @@ defmodule Data do
   end
 
   defp property(:round_trip, rust) do
-    for type <- [:uuid, :keyword | @structs], value = generate(type) do
+    for type <- [:uuid, :keyword, :set | @structs], value = generate(type) do
       same!(call(rust, :echo, type, value), value)
       same!(call(rust, :buffered, type, %{type: :buffered, value: value}), value)
     end
@@ -28,6 +28,23 @@ defmodule Data do
     date = %Date{year: year, month: month, day: day}
     valid? = match?({:ok, _}, Date.new(year, month, day))
     same!(call(rust, :echo, :date, date), if(valid?, do: date, else: :refused))
+  end
+
+  defp property(:new_set, rust) do
+    own = generate(:set)
+    other = generate(:set)
+    set = call(rust, :echo, :new_set, Enum.to_list(own))
+    same!(MapSet.equal?(set, own), true)
+    # Only Elixir 1.14's sets have a version.
+    same!(set, Map.delete(own, :version))
+
+    for function <- [:union, :intersection, :difference] do
+      combine = &apply(MapSet, function, [&1, &2])
+      same!(MapSet.equal?(combine.(set, other), combine.(own, other)), true)
+      same!(MapSet.equal?(combine.(other, set), combine.(other, own)), true)
+    end
+
+    same!(call(rust, :echo, :set, Enum.to_list(own)), :refused)
   end
 
   defp property(:iodata, rust) do
@@ -86,6 +103,7 @@ defmodule Data do
   end
 
   defp generate(:date), do: Date.add(~D[0000-01-01], Enum.random(-3_000_000..3_000_000))
+  defp generate(:set), do: MapSet.new(some(fn -> term(1) end))
   defp generate(:naive), do: NaiveDateTime.new!(generate(:date), generate(:time))
   defp generate(:keyword), do: some(fn -> {Enum.random([:a, :b, :c]), term(2)} end)
 

@@ -3,7 +3,9 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tiebeam_node::elixir::{Date, DateTime, Decimal, Keyword, NaiveDateTime, Time, Uuid, inspect};
+use tiebeam_node::elixir::{
+    Date, DateTime, Decimal, Keyword, MapSet, NaiveDateTime, Time, Uuid, inspect,
+};
 use tiebeam_node::{Atom, Binary, Node, Term};
 
 use super::beam::Beam;
@@ -49,6 +51,10 @@ async fn extended_elixir_data_round_trips_or_fails() {
     echo::<Decimal>(node, "decimal");
     echo::<Uuid>(node, "uuid");
     echo::<Keyword<Vec<(Atom, Term)>>>(node, "keyword");
+    echo::<MapSet<Term>>(node, "set");
+    node.export("echo", "new_set", 1, |args| async move {
+        Ok(MapSet::from_iter(args.decode::<Vec<Term>>()?))
+    });
     echo::<Binary>(node, "iodata");
     echo::<String>(node, "string");
     node.export("echo", "inspect", 1, |args| async move {
@@ -59,6 +65,7 @@ async fn extended_elixir_data_round_trips_or_fails() {
         "round_trip",
         "other_structs",
         "validity",
+        "new_set",
         "iodata",
         "iso8601",
         "inspect",
