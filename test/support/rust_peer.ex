@@ -10,8 +10,8 @@ defmodule Support.RustPeer do
 
     if not File.exists?(path) do
       ExUnit.Assertions.flunk("""
-      there is no program at #{path}. Build it (cargo build -p tiebeam), or name it in TIEBEAM_BIN,
-      or leave it out: TIEBEAM_TARGETS=beam
+      there is no program at #{path}. Build it (cargo build -p tiebeam --features fixture),
+      or name it in TIEBEAM_BIN, or leave it out: TIEBEAM_TARGETS=beam
       """)
     end
 

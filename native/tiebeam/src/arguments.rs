@@ -261,6 +261,7 @@ pub(crate) struct NodeArguments {
     #[arg(long)]
     pub(crate) json: bool,
     /// Host the services used by the conformance tests.
+    #[cfg(feature = "fixture")]
     #[arg(long)]
     pub(crate) fixture: bool,
     /// Whether to form a full mesh and share global names, like OTP's connect_all.

@@ -6,6 +6,7 @@ mod client;
 mod commands;
 mod escape;
 mod failure;
+#[cfg(feature = "fixture")]
 mod fixture;
 mod log;
 mod member;

@@ -10,7 +10,7 @@ use tracing::info;
 
 use crate::arguments::NodeArguments;
 use crate::failure::Failure;
-use crate::{client, fixture, sd_notify};
+use crate::{client, sd_notify};
 
 pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     let cookie = arguments.cookie.read()?;
@@ -27,20 +27,16 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     settings.drain_timeout = Duration::ZERO;
     let signal = shutdown_signal()?;
     let app = Application::start(settings).await.map_err(not_started)?;
-    let mut stop = None;
-    if arguments.fixture {
-        stop = Some(fixture::host(app.node())?);
-        if let Ok(cluster) = app.cluster() {
-            fixture::host_member(app.node(), cluster)?;
-        }
-    }
+    #[cfg(feature = "fixture")]
+    let stop = arguments.fixture.then(|| host_fixture(&app)).transpose()?;
     ready(app.node(), app.http_address(), arguments.json)?;
     sd_notify::notify(sd_notify::READY);
     let stopped = async {
-        match &stop {
-            Some(stop) => stop.notified().await,
-            None => pending().await,
+        #[cfg(feature = "fixture")]
+        if let Some(stop) = &stop {
+            return stop.notified().await;
         }
+        pending::<()>().await;
     };
     tokio::select! {
         signal = signal => info!(signal, "leaving"),
@@ -49,6 +45,16 @@ pub(crate) async fn run(arguments: NodeArguments) -> Result<(), Failure> {
     sd_notify::notify(sd_notify::STOPPING);
     app.shutdown().await;
     Ok(())
+}
+
+/// Hosts the fixture's services. The returned value is notified when a peer requests a stop.
+#[cfg(feature = "fixture")]
+fn host_fixture(app: &Application) -> Result<std::sync::Arc<tokio::sync::Notify>, Failure> {
+    let stop = crate::fixture::host(app.node())?;
+    if let Ok(cluster) = app.cluster() {
+        crate::fixture::host_member(app.node(), cluster)?;
+    }
+    Ok(stop)
 }
 
 /// Converts a startup error. Invalid settings are usage errors.
