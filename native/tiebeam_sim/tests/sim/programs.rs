@@ -6,7 +6,7 @@ use std::process::Command;
 fn each_program_runs_seeds() {
     for (program, summary) in [
         (env!("CARGO_BIN_EXE_tiebeam_sim"), "2 of 2 seeds passed"),
-        (env!("CARGO_BIN_EXE_leadership"), "2 of 2 seeds passed"),
+        (env!("CARGO_BIN_EXE_raft"), "2 of 2 seeds passed"),
         (env!("CARGO_BIN_EXE_ownership"), "2 seeds, 0 violations"),
         (env!("CARGO_BIN_EXE_platform"), "2 seeds, 0 violations"),
         (env!("CARGO_BIN_EXE_ring"), "2 seeds, 0 violations"),

@@ -4,12 +4,12 @@
 
 use tiebeam_core::raft::Configuration;
 
-use crate::leadership::Violation;
+use crate::raft::Violation;
 
 /// Checks that the leader `member` may append configuration `next` at index `at`. `current` has
 /// been active since index `since`. `commit` is the leader's commit index, and `committed_in_term`
 /// is whether it has committed an entry in its term.
-pub(in crate::leadership) fn changes(
+pub(in crate::raft) fn changes(
     member: usize,
     (current, since): (&Configuration, u64),
     (next, at): (&Configuration, u64),

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::leadership::Violation;
+use crate::raft::Violation;
 
 #[derive(Debug, Default)]
-pub(in crate::leadership) struct Elections {
+pub(in crate::raft) struct Elections {
     leaders: BTreeMap<u64, usize>,
 }
 
 impl Elections {
     /// Records that `member` leads in `term`. Returns whether that is new.
-    pub(in crate::leadership) fn record_leader(
+    pub(in crate::raft) fn record_leader(
         &mut self,
         member: usize,
         term: u64,
@@ -26,7 +26,7 @@ impl Elections {
         }
     }
 
-    pub(in crate::leadership) fn count(&self) -> u64 {
+    pub(in crate::raft) fn count(&self) -> u64 {
         self.leaders.len() as u64
     }
 }

@@ -4,9 +4,9 @@
 use tiebeam_core::raft::{Refusal, RequestId, Requester};
 
 use super::{Event, MS, World};
-use crate::leadership::engine::Engine;
-use crate::leadership::history::Call;
-use crate::leadership::store::{Command, Operation, Outcome};
+use crate::raft::engine::Engine;
+use crate::raft::history::Call;
+use crate::raft::store::{Command, Operation, Outcome};
 
 /// Timeout for one attempt.
 const TIMEOUT: u64 = 400 * MS;

@@ -1,7 +1,7 @@
 //! Fault injection and healing.
 
 use super::{Event, MS, World, majorities};
-use crate::leadership::engine::Engine;
+use crate::raft::engine::Engine;
 
 impl<E: Engine> World<E> {
     /// Injects or heals one random fault.

@@ -1,14 +1,14 @@
 //! Simulates Raft groups in virtual time:
-//! `cargo run --release -p tiebeam_sim --bin leadership -- --seed 42`.
+//! `cargo run --release -p tiebeam_sim --bin raft -- --seed 42`.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 use tiebeam_core::raft::Replica;
 #[cfg(feature = "judge")]
-use tiebeam_sim::leadership::ReferenceEngine;
-use tiebeam_sim::leadership::figures::{FailoverCause, failover, percentile};
-use tiebeam_sim::leadership::{Engine, Plan, run_seeds};
+use tiebeam_sim::raft::ReferenceEngine;
+use tiebeam_sim::raft::figures::{FailoverCause, failover, percentile};
+use tiebeam_sim::raft::{Engine, Plan, run_seeds};
 
 /// Runs Raft groups under faults and checks their properties.
 #[derive(Parser)]
@@ -90,7 +90,7 @@ fn run<E: Engine>(arguments: &Arguments) -> ExitCode {
         let flag = if arguments.judge { " --judge" } else { "" };
         eprintln!("seed {seed}: {violation}");
         eprintln!(
-            "replay: cargo run --release -p tiebeam_sim{features} --bin leadership -- --seed \
+            "replay: cargo run --release -p tiebeam_sim{features} --bin raft -- --seed \
              {seed} --members {} --kind {}{flag}",
             arguments.members, arguments.kind
         );

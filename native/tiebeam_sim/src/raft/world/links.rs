@@ -5,8 +5,8 @@ use tiebeam_core::raft::{MemberId, RequestId};
 
 use super::machine::machine_of;
 use super::{Event, MS, World};
-use crate::leadership::Violation;
-use crate::leadership::engine::Engine;
+use crate::raft::Violation;
+use crate::raft::engine::Engine;
 
 /// A stalled link: its buffer is full, or it is carrying a multi-megabyte message.
 #[derive(Debug)]

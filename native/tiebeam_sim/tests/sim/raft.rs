@@ -1,21 +1,19 @@
 //! Randomized Raft simulations, on the core's engine and, with the `judge` feature, on TiKV's
 //! `raft`.
 //!
-//! To run more seeds: `LEADERSHIP_SEEDS=1000 cargo test --release -p tiebeam_sim leadership:: --
+//! To run more seeds: `RAFT_SEEDS=1000 cargo test --release -p tiebeam_sim raft:: --
 //! --include-ignored`
 
 #[cfg(feature = "judge")]
-use tiebeam_sim::leadership::ReferenceEngine;
-use tiebeam_sim::leadership::figures::{FailoverCause, failover, percentile};
-use tiebeam_sim::leadership::{Counters, Engine, Kind, Plan, World, run_seeds};
+use tiebeam_sim::raft::ReferenceEngine;
+use tiebeam_sim::raft::figures::{FailoverCause, failover, percentile};
+use tiebeam_sim::raft::{Counters, Engine, Kind, Plan, World, run_seeds};
 
 use tiebeam_core::raft::Replica;
 
 fn seeds() -> u64 {
-    let selected = std::env::var("LEADERSHIP_SEEDS").ok();
-    selected.map_or(24, |count| {
-        count.parse().expect("LEADERSHIP_SEEDS is a number")
-    })
+    let selected = std::env::var("RAFT_SEEDS").ok();
+    selected.map_or(24, |count| count.parse().expect("RAFT_SEEDS is a number"))
 }
 
 /// Checks all properties under one fault profile. Returns the event counters.

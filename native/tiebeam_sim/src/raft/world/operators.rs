@@ -3,7 +3,7 @@
 use tiebeam_core::raft::{Configuration, MemberId, Refusal, RequestId};
 
 use super::{Event, MS, World, majorities};
-use crate::leadership::engine::Engine;
+use crate::raft::engine::Engine;
 
 impl<E: Engine> World<E> {
     /// Gives an operator its turn.

@@ -4,10 +4,10 @@
 
 use tiebeam_core::raft::{Role, Status};
 
-use crate::leadership::Violation;
+use crate::raft::Violation;
 
 #[derive(Debug, Default, Clone, Copy)]
-pub(in crate::leadership) struct Progress {
+pub(in crate::raft) struct Progress {
     term: u64,
     commit: u64,
     applied: u64,
@@ -18,7 +18,7 @@ pub(in crate::leadership) struct Progress {
 impl Progress {
     /// Checks the status and applied index of `member`. `committed` is the term of the entry at its
     /// commit index, if the log still has it.
-    pub(in crate::leadership) fn check_status(
+    pub(in crate::raft) fn check_status(
         &mut self,
         member: usize,
         status: Status,
@@ -51,7 +51,7 @@ impl Progress {
     }
 
     /// Checks that `member` may write a snapshot and remove the entries up to `purged`.
-    pub(in crate::leadership) fn writes(
+    pub(in crate::raft) fn writes(
         member: usize,
         purged: u64,
         snapshot: u64,
@@ -70,7 +70,7 @@ impl Progress {
     }
 
     /// Resets after a restart, with the persisted term.
-    pub(in crate::leadership) fn restarted(&mut self, term: u64) {
+    pub(in crate::raft) fn restarted(&mut self, term: u64) {
         *self = Self {
             term,
             ..Self::default()

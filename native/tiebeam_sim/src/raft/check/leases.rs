@@ -1,16 +1,16 @@
 //! At most one member holds the leader lease at any time, and its token never decreases
 //! (dissertation, section 6.4.1).
 
-use crate::leadership::Violation;
+use crate::raft::Violation;
 
 #[derive(Debug, Default)]
-pub(in crate::leadership) struct Leases {
+pub(in crate::raft) struct Leases {
     latest: u64,
 }
 
 impl Leases {
     /// Checks the tokens of all members that could currently be queried.
-    pub(in crate::leadership) fn hold(
+    pub(in crate::raft) fn hold(
         &mut self,
         tokens: impl Iterator<Item = (usize, u64)>,
     ) -> Result<bool, Violation> {

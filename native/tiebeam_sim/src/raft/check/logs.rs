@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 
 use tiebeam_core::raft::{Entry, Payload};
 
-use crate::leadership::Violation;
+use crate::raft::Violation;
 
 #[derive(Debug, Default)]
-pub(in crate::leadership) struct Logs {
+pub(in crate::raft) struct Logs {
     entries: BTreeMap<(u64, u64), (u64, Payload)>,
 }
 
 impl Logs {
     /// Records that `member` wrote `entry` after an entry with term `before`.
-    pub(in crate::leadership) fn record_write(
+    pub(in crate::raft) fn record_write(
         &mut self,
         member: usize,
         before: u64,
@@ -40,11 +40,7 @@ impl Logs {
 
     /// Checks that a write by the leader `member` at index `first` does not overwrite its log,
     /// which ends at `last`.
-    pub(in crate::leadership) fn replaced(
-        member: usize,
-        first: u64,
-        last: u64,
-    ) -> Result<(), Violation> {
+    pub(in crate::raft) fn replaced(member: usize, first: u64, last: u64) -> Result<(), Violation> {
         if first > last {
             return Ok(());
         }

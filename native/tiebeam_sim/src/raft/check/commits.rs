@@ -8,7 +8,7 @@
 
 use tiebeam_core::raft::{Entry, Payload};
 
-use crate::leadership::Violation;
+use crate::raft::Violation;
 
 #[derive(Debug)]
 struct Commit {
@@ -21,14 +21,14 @@ struct Commit {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::leadership) struct Commits {
+pub(in crate::raft) struct Commits {
     commits: Vec<Commit>,
 }
 
 impl Commits {
     /// Records and checks that `member` applied `entry` in `term`. `majority` is whether a quorum
     /// has persisted the entry. Returns whether this member is the first to apply it.
-    pub(in crate::leadership) fn applied(
+    pub(in crate::raft) fn applied(
         &mut self,
         (member, term): (usize, u64),
         entry: &Entry,
@@ -73,7 +73,7 @@ impl Commits {
 
     /// Records that the state machine of `member` has digest `digest` at the committed `index`,
     /// after either applying that entry or installing a snapshot.
-    pub(in crate::leadership) fn record_digest(
+    pub(in crate::raft) fn record_digest(
         &mut self,
         member: usize,
         index: u64,
@@ -98,7 +98,7 @@ impl Commits {
 
     /// Checks the log of `member` on its election in `term`. `contains` returns whether the log
     /// contains an entry with a given index and term.
-    pub(in crate::leadership) fn elected(
+    pub(in crate::raft) fn elected(
         &self,
         member: usize,
         term: u64,
@@ -124,13 +124,13 @@ impl Commits {
     }
 
     /// The term of a committed entry; 0 if there is none.
-    pub(in crate::leadership) fn term(&self, index: u64) -> u64 {
+    pub(in crate::raft) fn term(&self, index: u64) -> u64 {
         let at = index.checked_sub(1);
         let commit = at.and_then(|at| self.commits.get(at as usize));
         commit.map_or(0, |commit| commit.term)
     }
 
-    pub(in crate::leadership) fn count(&self) -> u64 {
+    pub(in crate::raft) fn count(&self) -> u64 {
         self.commits.len() as u64
     }
 }

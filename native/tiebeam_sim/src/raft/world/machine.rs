@@ -8,9 +8,9 @@ use tiebeam_core::raft::{
 };
 
 use super::Event;
-use crate::leadership::check::Progress;
-use crate::leadership::engine::Engine;
-use crate::leadership::store::Store;
+use crate::raft::check::Progress;
+use crate::raft::engine::Engine;
+use crate::raft::store::Store;
 
 /// Increment of a machine's member ID each time it loses its disk.
 const DISKS: u64 = 100;

@@ -2,7 +2,7 @@
 //! property with the rule disabled, and passes with it enabled.
 
 use tiebeam_core::raft::{Mutation, Replica};
-use tiebeam_sim::leadership::{ConfigHook, Kind, Plan, Violation, World};
+use tiebeam_sim::raft::{ConfigHook, Kind, Plan, Violation, World};
 
 /// Number of seeds that the search tries per fault profile.
 const BUDGET: u64 = 300;

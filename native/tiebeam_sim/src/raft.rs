@@ -16,7 +16,7 @@
 //! healed, the Raft group must serve requests again. The seed determines the whole run:
 //!
 //! ```text
-//! cargo run --release -p tiebeam_sim --bin leadership -- --seed 42
+//! cargo run --release -p tiebeam_sim --bin raft -- --seed 42
 //! ```
 //!
 //! The same scenarios run on two engines: [`Replica`](tiebeam_core::raft::Replica), and

@@ -4,7 +4,7 @@
 //! reads and membership changes. A lost message is one that is never delivered, so the
 //! interleavings cover all losses. The bounds limit the events of each kind, and their total.
 //!
-//! For wider bounds: `cargo test --release -p tiebeam_sim leadership_exhaustive::manual_ --
+//! For wider bounds: `cargo test --release -p tiebeam_sim raft_exhaustive::manual_ --
 //! --ignored --nocapture`
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -565,12 +565,12 @@ fn read_that_ignores_the_term_of_its_requester_is_stale() {
     );
 }
 
-/// Returns `LEADERSHIP_DEPTH`, or `events` by default. Each extra event multiplies time and memory
+/// Returns `RAFT_DEPTH`, or `events` by default. Each extra event multiplies time and memory
 /// severalfold.
 fn depth(events: usize) -> usize {
-    let selected = std::env::var("LEADERSHIP_DEPTH").ok();
+    let selected = std::env::var("RAFT_DEPTH").ok();
     selected.map_or(events, |depth| {
-        depth.parse().expect("LEADERSHIP_DEPTH is a number")
+        depth.parse().expect("RAFT_DEPTH is a number")
     })
 }
 

@@ -3,7 +3,7 @@
 
 use tiebeam_core::Duration;
 use tiebeam_core::raft::Replica;
-use tiebeam_sim::leadership::{Plan, World};
+use tiebeam_sim::raft::{Plan, World};
 
 fn seeds() -> u64 {
     if std::env::var_os("TIEBEAM_FULL").is_some() {

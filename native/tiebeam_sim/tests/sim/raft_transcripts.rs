@@ -2,7 +2,7 @@
 //! and the engine's expected output. Files are named after etcd's interaction tests where an
 //! equivalent exists.
 //!
-//! `REWRITE=1 cargo test -p tiebeam_sim leadership_transcripts` updates the expected output. Review
+//! `REWRITE=1 cargo test -p tiebeam_sim raft_transcripts` updates the expected output. Review
 //! the diff afterwards.
 //!
 //! ```text

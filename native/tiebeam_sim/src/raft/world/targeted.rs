@@ -8,7 +8,7 @@ use tiebeam_core::raft::Role;
 
 use super::links::Busy;
 use super::{Event, MS, World};
-use crate::leadership::engine::Engine;
+use crate::raft::engine::Engine;
 
 /// How long crashes during snapshot installation continue after the fault phase, when the leader
 /// that sent the snapshot stays in place.
