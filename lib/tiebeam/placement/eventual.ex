@@ -59,10 +59,10 @@ defmodule Tiebeam.Placement.Eventual do
   def request({:claim, slot, _timeout, _queue?}, _server, manager),
     do: {claim(manager, key(manager.kind, manager.name, slot)), {:claim, slot}}
 
-  def request({:give_back, slot, token, _timeout}, _server, %{cluster: cluster} = manager) do
+  def request({:release_claim, slot, token, _timeout}, _server, %{cluster: cluster} = manager) do
     key = key(manager.kind, manager.name, slot)
     reply = Table.if_running(:unknown, fn -> Registry.unregister(cluster, key, pid: self()) end)
-    {reply_to_self(reply), {:give_back, slot, token}}
+    {reply_to_self(reply), {:release_claim, slot, token}}
   end
 
   defp claim(manager, key) do
@@ -93,8 +93,8 @@ defmodule Tiebeam.Placement.Eventual do
   def to_event({:claim, slot}, :unknown), do: {:refused, slot, :unanswered}
   def to_event({:claim, slot}, {:error, _reason}), do: {:refused, slot, :denied}
   # An error means that this node no longer holds the name.
-  def to_event({:give_back, slot, token}, reply),
-    do: {:given_back, slot, token, reply != :unknown}
+  def to_event({:release_claim, slot, token}, reply),
+    do: {:claim_released, slot, token, reply != :unknown}
 
   def to_event({:confirm, slot}, {:error, {:taken, _holder}}), do: {:lost, slot, @token}
   def to_event({:confirm, _slot}, _reply), do: :changed

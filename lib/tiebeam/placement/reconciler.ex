@@ -34,10 +34,10 @@ defmodule Tiebeam.Placement.Reconciler do
   def step(reconciler, event) do
     now = System.monotonic_time(:microsecond) - reconciler.origin
 
-    seen? = is_tuple(event) and elem(event, 0) == :seen
+    snapshot? = is_tuple(event) and elem(event, 0) == :snapshot
 
     {actions, deadline, long?} =
-      if (reconciler.long? or seen?) and Native.Dirty.available?(),
+      if (reconciler.long? or snapshot?) and Native.Dirty.available?(),
         do: Native.reconciler_step_long(reconciler.resource, now, event),
         else: Native.reconciler_step(reconciler.resource, now, event)
 
@@ -76,5 +76,5 @@ defmodule Tiebeam.Placement.Reconciler do
   end
 
   @typedoc "A claim request issued by the reconciler."
-  @type request :: {:claim, Native.slot()} | {:give_back, Native.slot(), token :: pos_integer}
+  @type request :: {:claim, Native.slot()} | {:release_claim, Native.slot(), token :: pos_integer}
 end

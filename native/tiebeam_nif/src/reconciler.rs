@@ -7,7 +7,8 @@ use rustler::{
     Binary, Env, Error, NifMap, NifResult, NifTaggedEnum, NifUnitEnum, ResourceArc, Term,
 };
 use tiebeam_core::placement::reconciler::{
-    Action, Event, Limits, Order, Reason, Reconciler, Refused, Seen, Settings, Sharing, Warning,
+    Action, AdminRequest, Event, Limits, Reason, Reconciler, Refused, Settings, Sharing, Snapshot,
+    Warning,
 };
 use tiebeam_core::placement::{MAX_SLOTS, Participant};
 use tiebeam_core::{Duration, Instant};
@@ -55,8 +56,8 @@ enum SharingTerm {
 enum EventTerm<'a> {
     Woke,
     Changed,
-    /// `{seen, participants, held, suspects, led, able, alike}`
-    Seen(
+    /// `{snapshot, participants, held, suspects, led, able, alike}`
+    Snapshot(
         Vec<ParticipantTerm<'a>>,
         Vec<(usize, Term<'a>)>,
         Vec<Term<'a>>,
@@ -67,13 +68,13 @@ enum EventTerm<'a> {
     Published(bool),
     Granted(usize, u64),
     Refused(usize, RefusedTerm),
-    GivenBack(usize, u64, bool),
+    ClaimReleased(usize, u64, bool),
     Lost(usize, u64),
     ServerGone,
     Started(usize),
-    Ended(usize),
-    FollowerEnded,
-    Ordered(AdminRequestTerm<'a>, u64),
+    Exited(usize),
+    FollowerExited,
+    AdminRequest(AdminRequestTerm<'a>, u64),
     HandOn(usize),
     Suspend(usize, u64),
     Resume(usize, u64),
@@ -106,12 +107,12 @@ enum AdminRequestTerm<'a> {
 
 #[derive(NifTaggedEnum)]
 enum ActionTerm<'a> {
-    Look,
+    ReadView,
     /// `{publish, {weight, labels, draining, cordoned, pinned}}`
     Publish((u32, Vec<LabelTerm<'a>>, bool, bool, Vec<usize>)),
     /// `{claim, slot, milliseconds, in_line}`
     Claim(usize, u64, bool),
-    GiveBack(usize, u64, u64),
+    ReleaseClaim(usize, u64, u64),
     Start(usize, Option<u64>),
     Release(usize, ReasonTerm),
     Kill(usize, bool),
@@ -251,7 +252,7 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
     Ok(match event {
         EventTerm::Woke => Event::Woke,
         EventTerm::Changed => Event::Changed,
-        EventTerm::Seen(participants, held, suspects, led, able, alike) => {
+        EventTerm::Snapshot(participants, held, suspects, led, able, alike) => {
             let mut holders = vec![None; MAX_SLOTS];
             for (slot, node) in held {
                 if let Some(holder) = holders.get_mut(slot) {
@@ -260,14 +261,14 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
             }
             let participants = participants.into_iter().map(participant);
             let suspects: NifResult<Vec<_>> = suspects.into_iter().map(node_name).collect();
-            let seen = Seen {
+            let snapshot = Snapshot {
                 participants: participants.collect::<NifResult<_>>()?,
                 holders,
                 led,
                 able,
                 alike,
             };
-            Event::Seen(seen.without_idle_suspects(&suspects?))
+            Event::Snapshot(snapshot.without_idle_suspects(&suspects?))
         }
         EventTerm::Published(known) => Event::Published(known),
         EventTerm::Granted(slot, token) => Event::Granted { slot, token },
@@ -279,27 +280,27 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
             };
             Event::Refused { slot, why: reason }
         }
-        EventTerm::GivenBack(slot, token, done) => Event::GivenBack { slot, token, done },
+        EventTerm::ClaimReleased(slot, token, done) => Event::ClaimReleased { slot, token, done },
         EventTerm::Lost(slot, token) => Event::Lost { slot, token },
         EventTerm::ServerGone => Event::ServerGone,
         EventTerm::Started(slot) => Event::Started(slot),
-        EventTerm::Ended(slot) => Event::Ended(slot),
-        EventTerm::FollowerEnded => Event::FollowerEnded,
-        EventTerm::Ordered(order, call) => {
-            let order = match order {
-                AdminRequestTerm::Rebalance => Order::Rebalance,
-                AdminRequestTerm::Cordon => Order::Cordon(true),
-                AdminRequestTerm::Uncordon => Order::Cordon(false),
-                AdminRequestTerm::Drain => Order::Drain,
-                AdminRequestTerm::Pin(slot) => Order::Pin(slot),
-                AdminRequestTerm::Unpin(slot) => Order::Unpin(slot),
-                AdminRequestTerm::Weight(weight) => Order::Weight(weight),
-                AdminRequestTerm::StepDown(token) => Order::StepDown(token),
+        EventTerm::Exited(slot) => Event::Exited(slot),
+        EventTerm::FollowerExited => Event::FollowerExited,
+        EventTerm::AdminRequest(request, call) => {
+            let request = match request {
+                AdminRequestTerm::Rebalance => AdminRequest::Rebalance,
+                AdminRequestTerm::Cordon => AdminRequest::Cordon(true),
+                AdminRequestTerm::Uncordon => AdminRequest::Cordon(false),
+                AdminRequestTerm::Drain => AdminRequest::Drain,
+                AdminRequestTerm::Pin(slot) => AdminRequest::Pin(slot),
+                AdminRequestTerm::Unpin(slot) => AdminRequest::Unpin(slot),
+                AdminRequestTerm::Weight(weight) => AdminRequest::Weight(weight),
+                AdminRequestTerm::StepDown(token) => AdminRequest::StepDown(token),
                 AdminRequestTerm::Labels(pairs) => {
-                    Order::Labels(labels(pairs).into_iter().collect())
+                    AdminRequest::Labels(labels(pairs).into_iter().collect())
                 }
             };
-            Event::Ordered { order, call }
+            Event::AdminRequest { request, call }
         }
         EventTerm::HandOn(_)
         | EventTerm::Suspend(..)
@@ -319,7 +320,7 @@ fn action_term<'a>(
 ) -> NifResult<ActionTerm<'a>> {
     let millis = |span: Duration| span.as_micros() / 1000;
     Ok(match action {
-        Action::Look => ActionTerm::Look,
+        Action::ReadView => ActionTerm::ReadView,
         Action::Publish(Participant {
             weight,
             labels,
@@ -338,7 +339,9 @@ fn action_term<'a>(
             wait,
             in_line,
         } => ActionTerm::Claim(slot, millis(wait), in_line),
-        Action::GiveBack { slot, token, wait } => ActionTerm::GiveBack(slot, token, millis(wait)),
+        Action::ReleaseClaim { slot, token, wait } => {
+            ActionTerm::ReleaseClaim(slot, token, millis(wait))
+        }
         Action::Start { slot, token } => ActionTerm::Start(slot, token),
         Action::Release { slot, reason } => {
             let reason = match reason {

@@ -67,7 +67,7 @@ defmodule Tiebeam.Placement.Manager.Admin do
           {Native.reconciler_event(), State.t()}
   def add(%{next_call_id: call} = state, request, from) do
     calls = Map.put(state.calls, call, {request, from})
-    {{:ordered, request, call}, %{state | next_call_id: call + 1, calls: calls}}
+    {{:admin_request, request, call}, %{state | next_call_id: call + 1, calls: calls}}
   end
 
   @spec complete(State.t(), call :: non_neg_integer, result :: atom) :: State.t()

@@ -9,10 +9,10 @@
 //! 1. A single owner steps the reconciler. `now` is monotonic, and actions are performed in order.
 //! 2. Send [`Event::Woke`] once at startup, and at each [`Reconciler::deadline`].
 //! 3. Send [`Event::Changed`] when a table changes. The reconciler decides when to read the tables.
-//! 4. Reply to [`Action::Look`] and [`Action::Publish`] before sending any other event. Each
+//! 4. Reply to [`Action::ReadView`] and [`Action::Publish`] before sending any other event. Each
 //!    [`Action::Claim`] results in [`Event::Granted`] or [`Event::Refused`], each
-//!    [`Action::GiveBack`] in [`Event::GivenBack`], and each [`Action::Start`] eventually in
-//!    [`Event::Ended`].
+//!    [`Action::ReleaseClaim`] in [`Event::ClaimReleased`], and each [`Action::Start`] eventually
+//!    in [`Event::Exited`].
 //! 5. A driver that stays after [`Action::End`] keeps reporting grants and releases, and performs
 //!    the resulting actions. When its process exits, all remaining claims are released.
 //!
@@ -42,9 +42,9 @@ mod tests;
 mod window;
 
 pub use action::{Action, Reason, Warning};
-pub use admin_request::{Order, Refusal};
+pub use admin_request::{AdminRequest, Refusal};
 pub use backoff::CordonReason;
-pub use event::{Event, Refused, Seen};
+pub use event::{Event, Refused, Snapshot};
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub use mutation::Mutation;
@@ -120,7 +120,7 @@ pub struct Reconciler {
     /// The current or most recent backoff after a slot's work failed.
     backoff: Option<Backoff>,
     /// The last snapshot of the tables, and when it changed.
-    seen: Option<Seen>,
+    snapshot: Option<Snapshot>,
     since: Instant,
     /// When anything last changed, except the holders and the departure of participants.
     members_since: Instant,
@@ -189,7 +189,7 @@ impl Reconciler {
             cordon_reason: None,
             published_reason: None,
             next_publish: Instant::ZERO,
-            seen: None,
+            snapshot: None,
             since: Instant::ZERO,
             members_since: Instant::ZERO,
             free_since: None,
@@ -250,13 +250,13 @@ impl Reconciler {
         self
     }
 
-    /// Sets [`Settings::ends_drained`], for an [`Order::Drain`] that must not be undone.
+    /// Sets [`Settings::ends_drained`], for an [`AdminRequest::Drain`] that must not be undone.
     pub fn end_when_drained(&mut self) {
         self.settings.ends_drained = true;
     }
 
     /// Replaces [`Settings::name`], the key by which nodes are ranked. Call it before
-    /// [`Event::Seen`].
+    /// [`Event::Snapshot`].
     pub fn rank_by(&mut self, key: &[u8]) {
         if self.settings.name != key {
             self.settings.name = key.to_vec();
@@ -269,7 +269,7 @@ impl Reconciler {
         if self.stopped {
             match event {
                 Event::Granted { slot, token } => self.granted_after_stop(slot, token, actions),
-                Event::GivenBack { slot, token, done } if !done => {
+                Event::ClaimReleased { slot, token, done } if !done => {
                     self.release_again(now, slot, token, actions);
                 }
                 _ => {}
@@ -279,7 +279,7 @@ impl Reconciler {
         match event {
             Event::Woke => {}
             Event::Changed => self.schedule_poll(now),
-            Event::Seen(seen) => self.on_view(now, seen, actions),
+            Event::Snapshot(snapshot) => self.on_view(now, snapshot, actions),
             Event::Published(true) => {
                 self.published = Some(self.participant.clone());
                 self.published_reason = self.cordon_reason;
@@ -296,7 +296,7 @@ impl Reconciler {
             }
             Event::Granted { slot, token } => self.granted(now, slot, token, actions),
             Event::Refused { slot, why } => self.refused(now, slot, why, actions),
-            Event::GivenBack { slot, token, done } => {
+            Event::ClaimReleased { slot, token, done } => {
                 self.on_released(now, slot, token, done);
                 if !done && self.is_exiting() {
                     self.release_again(now, slot, token, actions);
@@ -305,9 +305,11 @@ impl Reconciler {
             Event::Lost { slot, token } => self.lost(now, slot, token, actions),
             Event::ServerGone => self.on_server_down(now, actions),
             Event::Started(slot) => self.started(now, slot, actions),
-            Event::Ended(slot) => self.on_runner_exit(now, slot, actions),
-            Event::FollowerEnded => self.on_follower_exit(now, actions),
-            Event::Ordered { order, call } => self.on_admin_request(now, order, call, actions),
+            Event::Exited(slot) => self.on_runner_exit(now, slot, actions),
+            Event::FollowerExited => self.on_follower_exit(now, actions),
+            Event::AdminRequest { request, call } => {
+                self.on_admin_request(now, request, call, actions)
+            }
         }
         self.advance(now, actions);
     }
@@ -338,7 +340,7 @@ impl Reconciler {
     }
 
     /// Whether the next step may block for over a millisecond because of the number of slots.
-    /// Always assume so for [`Event::Seen`].
+    /// Always assume so for [`Event::Snapshot`].
     pub fn is_long(&self) -> bool {
         self.slots.len() > MAX_SLOTS_PER_STEP
     }
@@ -412,7 +414,7 @@ impl Reconciler {
         if self.should_poll() && now >= self.next_poll {
             self.last_poll = now;
             self.next_poll = now + MAX_POLL_INTERVAL;
-            actions.push(Action::Look);
+            actions.push(Action::ReadView);
         }
         self.claim_next(actions);
         self.finish_pending(now, actions);
@@ -435,8 +437,10 @@ impl Reconciler {
             self.participant.cordoned = self.slots.is_empty() && is_waiting;
             return;
         }
-        let is_joining = |seen: &Seen| !self.has_seen_leader && seen.participants.len() > 1;
-        let is_unable = (self.seen.as_ref()).is_some_and(|seen| !seen.able || is_joining(seen))
+        let is_joining =
+            |snapshot: &Snapshot| !self.has_seen_leader && snapshot.participants.len() > 1;
+        let is_unable = (self.snapshot.as_ref())
+            .is_some_and(|snapshot| !snapshot.able || is_joining(snapshot))
             && !self
                 .settings
                 .has_mutation(mutation::Mutation::UnableKeepsShare);
@@ -455,7 +459,10 @@ impl Reconciler {
     /// Whether this node would drop states that another one keeps. It says so, because nodes of
     /// release 0.2.0 would assign it slots.
     fn drops_states(&self) -> bool {
-        let view = self.seen.as_ref().map(|seen| self.settings.view(seen));
+        let view = self
+            .snapshot
+            .as_ref()
+            .map(|snapshot| self.settings.view(snapshot));
         view.is_some_and(|view| view.would_drop_states(&self.participant))
     }
 
@@ -469,20 +476,20 @@ impl Reconciler {
         if self.settings.sharing == Sharing::Local {
             return self.slots.is_empty();
         }
-        self.seen.as_ref().is_some_and(|seen| {
-            let free = seen.holders.iter().filter(|holder| holder.is_none());
+        self.snapshot.as_ref().is_some_and(|snapshot| {
+            let free = snapshot.holders.iter().filter(|holder| holder.is_none());
             let free = free.count();
-            free > 0 && free > self.room_elsewhere(seen)
+            free > 0 && free > self.room_elsewhere(snapshot)
         })
     }
 
     /// The number of further slots that the other nodes can hold.
-    fn room_elsewhere(&self, seen: &Seen) -> usize {
+    fn room_elsewhere(&self, snapshot: &Snapshot) -> usize {
         let room = |node: &NodeName| {
-            let held = seen.holders.iter().flatten().filter(|at| *at == node);
+            let held = snapshot.holders.iter().flatten().filter(|at| *at == node);
             self.settings.most.saturating_sub(held.count())
         };
-        let rooms = self.open_peers(seen).map(room);
+        let rooms = self.open_peers(snapshot).map(room);
         rooms.fold(0, usize::saturating_add)
     }
 
@@ -512,45 +519,48 @@ impl Reconciler {
         self.schedule_poll(now);
     }
 
-    fn on_view(&mut self, now: Instant, mut seen: Seen, actions: &mut Vec<Action>) {
+    fn on_view(&mut self, now: Instant, mut snapshot: Snapshot, actions: &mut Vec<Action>) {
         // The tables may lag behind this node's own properties and claims.
-        if let Some(published) = seen.participants.get_mut(&self.settings.me) {
+        if let Some(published) = snapshot.participants.get_mut(&self.settings.me) {
             published.clone_from(&self.participant);
         }
-        seen.holders.resize(self.settings.slots, None);
+        snapshot.holders.resize(self.settings.slots, None);
         for slot in self.slots.keys() {
-            seen.holders[*slot] = Some(self.settings.me.clone());
+            snapshot.holders[*slot] = Some(self.settings.me.clone());
         }
-        self.has_seen_leader |= seen.led;
-        let has_free = seen.holders.contains(&None);
+        self.has_seen_leader |= snapshot.led;
+        let has_free = snapshot.holders.contains(&None);
         self.free_since = has_free.then(|| self.free_since.unwrap_or(now));
-        if !seen.alike && !self.warned_mismatch {
+        if !snapshot.alike && !self.warned_mismatch {
             actions.push(Action::Warn(Warning::Unlike));
         }
-        self.warned_mismatch = !seen.alike;
+        self.warned_mismatch = !snapshot.alike;
         if self
             .settings
             .has_mutation(mutation::Mutation::StatesGoAnywhere)
         {
-            let participants = seen.participants.values_mut();
+            let participants = snapshot.participants.values_mut();
             participants.for_each(|it| it.keeps_states = false);
         }
         // Callers wait for the slots of a node that drains or leaves, so that restarts no delay.
         // Neither do pins, which change with each move that is declined.
-        let has_same_members = |last: &Seen| {
-            let mut staying = seen.participants.iter().filter(|(_, at)| !at.draining);
+        let has_same_members = |last: &Snapshot| {
+            let mut staying = snapshot.participants.iter().filter(|(_, at)| !at.draining);
             staying.all(|(node, at)| last.participants.get(node).is_some_and(|it| it.is_like(at)))
-                && (last.led, last.able, last.alike) == (seen.led, seen.able, seen.alike)
+                && (last.led, last.able, last.alike)
+                    == (snapshot.led, snapshot.able, snapshot.alike)
         };
-        if !self.seen.as_ref().is_some_and(has_same_members) {
+        if !self.snapshot.as_ref().is_some_and(has_same_members) {
             self.members_since = now;
         }
-        let staying = |seen: &Seen| self.settings.view(seen).eligible().count();
-        if self.members_since == now || self.seen.as_ref().map(staying) != Some(staying(&seen)) {
+        let staying = |snapshot: &Snapshot| self.settings.view(snapshot).eligible().count();
+        if self.members_since == now
+            || self.snapshot.as_ref().map(staying) != Some(staying(&snapshot))
+        {
             self.cancel_optional_releases();
         }
-        if self.seen.as_ref() != Some(&seen) {
-            self.seen = Some(seen);
+        if self.snapshot.as_ref() != Some(&snapshot) {
+            self.snapshot = Some(snapshot);
             self.since = now;
             self.planned = false;
             self.followed = false;
@@ -596,7 +606,11 @@ impl Reconciler {
     }
 
     fn plan(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let Some(seen) = self.seen.as_ref().filter(|seen| seen.led && seen.alike) else {
+        let Some(snapshot) = self
+            .snapshot
+            .as_ref()
+            .filter(|snapshot| snapshot.led && snapshot.alike)
+        else {
             return;
         };
         let due = !self.planned || self.replan_at.is_some_and(|replan_at| now >= replan_at);
@@ -614,7 +628,7 @@ impl Reconciler {
         {
             return;
         }
-        if self.settings.is_eventual() && !seen.able {
+        if self.settings.is_eventual() && !snapshot.able {
             return;
         }
         if self.settings.is_eventual() && !self.settled {
@@ -622,7 +636,7 @@ impl Reconciler {
             self.settled = true;
             return;
         }
-        let view = self.settings.view(seen);
+        let view = self.settings.view(snapshot);
         let (me, declined) = (&self.settings.me, &self.declined.slots);
         let (turn, optional) = view.turn_excluding(me, now, &self.moves, false, declined);
         if !quiet {
@@ -650,10 +664,13 @@ impl Reconciler {
             && !self.in_backoff(now)
             && !self.has_suspended()
             && !self.settings.has_mutation(mutation::Mutation::AskedOnce)
-            && let Some(seen) = self.seen.as_ref().filter(|seen| seen.led && seen.alike)
-            && seen.holders.contains(&None)
+            && let Some(snapshot) = self
+                .snapshot
+                .as_ref()
+                .filter(|snapshot| snapshot.led && snapshot.alike)
+            && snapshot.holders.contains(&None)
         {
-            let leftovers = self.settings.view(seen).leftovers(&self.settings.me);
+            let leftovers = self.settings.view(snapshot).leftovers(&self.settings.me);
             self.queue.extend(leftovers);
         }
     }
@@ -662,13 +679,13 @@ impl Reconciler {
 
     /// Computes which slots this node follows. Followers need neither claims nor a leader.
     fn follow(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let Some(seen) = self.seen.as_ref().filter(|seen| seen.alike) else {
+        let Some(snapshot) = self.snapshot.as_ref().filter(|snapshot| snapshot.alike) else {
             return;
         };
         if self.settings.followers == 0 || self.followed || !self.is_quiet(now) {
             return;
         }
-        let (view, me) = (self.settings.view(seen), &self.settings.me);
+        let (view, me) = (self.settings.view(snapshot), &self.settings.me);
         let follows = |slot: &usize| view.followers(*slot, self.settings.followers).contains(me);
         let followed: BTreeSet<usize> = (0..self.settings.slots).filter(follows).collect();
         self.followed = true;

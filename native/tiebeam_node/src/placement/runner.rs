@@ -6,7 +6,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_core::placement::release::Mode;
 use tiebeam_wire::Term;
 use tokio::sync::{mpsc, watch};
@@ -78,8 +78,8 @@ pub(crate) trait Work: Send + Sync + 'static {
 
     /// Parses a call as an admin request, or returns an immediate reply as `Err`. Returns `None` if
     /// the call is for a slot.
-    fn parse_admin_request(&self, request: &Term) -> Option<Result<Order, Term>> {
-        Order::parse(request).map(Ok)
+    fn parse_admin_request(&self, request: &Term) -> Option<Result<AdminRequest, Term>> {
+        AdminRequest::parse(request).map(Ok)
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_core::placement::{
     Labels, MAX_LABEL_BYTES, MAX_LABELS, MAX_PINS, MAX_SLOTS, MAX_WEIGHT, Participant, Policy,
     Rebalance as Rules,
@@ -245,7 +245,7 @@ pub(crate) trait AdminRequestTerm: Sized {
     fn to_term(&self) -> Term;
 }
 
-impl AdminRequestTerm for Order {
+impl AdminRequestTerm for AdminRequest {
     fn parse(request: &Term) -> Option<Self> {
         if let Term::Atom(request) = request {
             return match request.as_str() {
@@ -395,7 +395,7 @@ impl Operator {
         let target = self.participant_on(node).await?;
         // Add the new pin before removing old ones, so that no third node gets the slot in between.
         // While two nodes pin it, the current owner keeps it.
-        self.send_request(&target.pid, &Order::Pin(slot as usize))
+        self.send_request(&target.pid, &AdminRequest::Pin(slot as usize))
             .await?;
         self.unpin_except(slot, Some(&target.pid)).await
     }
@@ -410,7 +410,10 @@ impl Operator {
         let mut result = Ok(());
         for Participation { pid, participant } in self.task.participations() {
             if Some(&pid) != except && participant.pinned.contains(&(slot as usize)) {
-                result = result.and(self.send_request(&pid, &Order::Unpin(slot as usize)).await);
+                result = result.and(
+                    self.send_request(&pid, &AdminRequest::Unpin(slot as usize))
+                        .await,
+                );
             }
         }
         result
@@ -418,25 +421,28 @@ impl Operator {
 
     /// Stops a node from taking new slots; it keeps those that it has.
     pub async fn cordon(&self, node: &str) -> Result<(), OperatorError> {
-        self.request_on_node(node, Order::Cordon(true)).await
+        self.request_on_node(node, AdminRequest::Cordon(true)).await
     }
 
     /// Lets a node take new slots again, after [`Operator::cordon`] or [`Operator::drain`]. A drain
     /// that is under way completes first.
     pub async fn uncordon(&self, node: &str) -> Result<(), OperatorError> {
-        self.request_on_node(node, Order::Cordon(false)).await
+        self.request_on_node(node, AdminRequest::Cordon(false))
+            .await
     }
 
     /// Gracefully releases all of a node's slots. It accepts no more until
     /// [`Operator::uncordon`]. Waits up to `timeout` for completion.
     pub async fn drain(&self, node: &str, timeout: Duration) -> Result<(), OperatorError> {
         let pid = self.participant_on(node).await?.pid;
-        self.call_participant(&pid, &Order::Drain, timeout).await
+        self.call_participant(&pid, &AdminRequest::Drain, timeout)
+            .await
     }
 
     /// Sets a node's relative weight, from 1 to 1,000. The default is 100.
     pub async fn weight(&self, node: &str, weight: u32) -> Result<(), OperatorError> {
-        self.request_on_node(node, Order::Weight(weight)).await
+        self.request_on_node(node, AdminRequest::Weight(weight))
+            .await
     }
 
     /// Replaces the labels of a node.
@@ -450,7 +456,8 @@ impl Operator {
         if !Participant::are_labels(&labels) {
             return Err(OperatorError::Labels);
         }
-        self.request_on_node(node, Order::Labels(labels)).await
+        self.request_on_node(node, AdminRequest::Labels(labels))
+            .await
     }
 
     /// Triggers an immediate rebalance on all nodes, ignoring the threshold and cooldown. Slots
@@ -458,7 +465,7 @@ impl Operator {
     pub async fn rebalance(&self) -> Result<(), OperatorError> {
         let mut result = Ok(());
         for Participation { pid, .. } in self.task.participations() {
-            result = result.and(self.send_request(&pid, &Order::Rebalance).await);
+            result = result.and(self.send_request(&pid, &AdminRequest::Rebalance).await);
         }
         result
     }
@@ -484,19 +491,23 @@ impl Operator {
         found.ok_or_else(|| OperatorError::TakesNoPart(node.to_owned()))
     }
 
-    async fn request_on_node(&self, node: &str, request: Order) -> Result<(), OperatorError> {
+    async fn request_on_node(
+        &self,
+        node: &str,
+        request: AdminRequest,
+    ) -> Result<(), OperatorError> {
         let pid = self.participant_on(node).await?.pid;
         self.send_request(&pid, &request).await
     }
 
-    async fn send_request(&self, pid: &Pid, request: &Order) -> Result<(), OperatorError> {
+    async fn send_request(&self, pid: &Pid, request: &AdminRequest) -> Result<(), OperatorError> {
         self.call_participant(pid, request, ADMIN_TIMEOUT).await
     }
 
     async fn call_participant(
         &self,
         pid: &Pid,
-        request: &Order,
+        request: &AdminRequest,
         timeout: Duration,
     ) -> Result<(), OperatorError> {
         let node = self.task.node();
@@ -648,7 +659,7 @@ mod tests {
             "{weight,1000}",
             "{labels,#{<<\"zone\">> => <<\"a\">>}}",
         ] {
-            let request = Order::parse(&Term::parse(text).unwrap()).unwrap();
+            let request = AdminRequest::parse(&Term::parse(text).unwrap()).unwrap();
             assert_eq!(request.to_term().to_string(), text);
         }
         for text in [
@@ -660,7 +671,11 @@ mod tests {
             "{labels,[]}",
             "7",
         ] {
-            assert_eq!(Order::parse(&Term::parse(text).unwrap()), None, "{text}");
+            assert_eq!(
+                AdminRequest::parse(&Term::parse(text).unwrap()),
+                None,
+                "{text}"
+            );
         }
     }
 }

@@ -2,7 +2,7 @@
 //! requests, and faults in quick succession.
 
 use tiebeam_core::placement::Rebalance;
-use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_core::raft::group::Voters;
 use tiebeam_core::{Duration, Random};
 
@@ -56,7 +56,7 @@ impl World {
         self.heal();
         self.run_for(self.faults.until.since(self.now))?;
         self.restore_nodes(self.plan.initial_nodes)?;
-        (0..NODES).for_each(|node| self.request_admin(node, Order::Cordon(false)));
+        (0..NODES).for_each(|node| self.request_admin(node, AdminRequest::Cordon(false)));
         self.eventually(Self::drains_completed)?;
         // A drained node participates again once its manager restarts.
         for manager in self.history.slots.drained() {
@@ -76,7 +76,7 @@ impl World {
         if self.cluster.is_paused(node) {
             return;
         }
-        let order = match self.random.below(24) {
+        let request = match self.random.below(24) {
             0..=2 => return self.isolate(node),
             3..=6 => return self.apply(Fault::HealAll),
             7 => return self.crash(node),
@@ -86,28 +86,28 @@ impl World {
             13 if self.may_fail_disk(node) => return self.fail_disk(node),
             14 if self.nodes[node].status == Status::Running => return self.leave(node, LINGER),
             15 => return self.send(manager, Message::Stop),
-            16 | 17 => Order::Drain,
+            16 | 17 => AdminRequest::Drain,
             18 if self.plan.reconciler.slots == 1 => {
                 let worker = self.workers().find(|worker| worker.pid.node == node);
-                Order::StepDown(worker.map_or(0, |worker| worker.claim()))
+                AdminRequest::StepDown(worker.map_or(0, |worker| worker.claim()))
             }
-            18 => Order::Cordon(true),
-            19 => Order::Cordon(false),
-            20 => Order::Pin(slot),
-            21 => Order::Unpin(slot),
-            22 => Order::Weight(1 + self.random.below(300) as u32),
-            _ => Order::Rebalance,
+            18 => AdminRequest::Cordon(true),
+            19 => AdminRequest::Cordon(false),
+            20 => AdminRequest::Pin(slot),
+            21 => AdminRequest::Unpin(slot),
+            22 => AdminRequest::Weight(1 + self.random.below(300) as u32),
+            _ => AdminRequest::Rebalance,
         };
-        self.request_admin(node, order);
+        self.request_admin(node, request);
     }
 
-    fn request_admin(&mut self, node: usize, order: Order) {
+    fn request_admin(&mut self, node: usize, request: AdminRequest) {
         if let Some(manager) = self.nodes[node].manager {
             let call = self.next_id();
-            if order == Order::Drain {
+            if request == AdminRequest::Drain {
                 self.history.slots.on_drain(call, manager);
             }
-            self.send(manager, Message::Admin(call, order));
+            self.send(manager, Message::Admin(call, request));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tiebeam_core::placement::reconciler::{
-    self, Action, Order, Reason, Reconciler, Seen, Settings,
+    self, Action, AdminRequest, Reason, Reconciler, Settings, Snapshot,
 };
 use tiebeam_core::placement::release::Mode;
 use tiebeam_core::placement::{Linger, LingerWakeup, Participant};
@@ -238,11 +238,11 @@ impl World {
 
     /// Returns the reply, if the action has an immediate one.
     fn perform(&mut self, node: NodeId, action: Action) -> Option<reconciler::Event> {
-        if action != Action::Look {
+        if action != Action::ReadView {
             self.trace(format_args!("node {node}: {action:?}"));
         }
         match action {
-            Action::Look => return Some(reconciler::Event::Seen(self.look(node))),
+            Action::ReadView => return Some(reconciler::Event::Snapshot(self.read_view(node))),
             Action::Publish(participant) => {
                 self.publish(node, Some(participant));
                 return Some(reconciler::Event::Published(true));
@@ -251,9 +251,9 @@ impl World {
                 self.nodes[node].casts.claiming(slot);
                 self.command(node, slot, Command::Claim { wait });
             }
-            Action::GiveBack { slot, token, wait } => {
+            Action::ReleaseClaim { slot, token, wait } => {
                 self.nodes[node].failed_starts.remove(&slot);
-                self.command(node, slot, Command::GiveBack { token, wait });
+                self.command(node, slot, Command::ReleaseClaim { token, wait });
             }
             Action::Start { slot, .. } => self.start_partition(node, slot),
             Action::Release { slot, reason } => {
@@ -275,12 +275,12 @@ impl World {
         None
     }
 
-    fn look(&self, node: NodeId) -> Seen {
+    fn read_view(&self, node: NodeId) -> Snapshot {
         let host = &self.nodes[node];
         let tables = &host.tables;
         let name = |node: NodeId| self.nodes[node].name.clone();
         let participants = tables.participants.iter();
-        Seen {
+        Snapshot {
             participants: participants
                 .map(|(node, it)| (name(*node), it.clone()))
                 .collect(),
@@ -315,8 +315,8 @@ impl World {
     // ---- leaving
 
     pub(super) fn drain(&mut self, node: NodeId) {
-        let order = Order::Drain;
-        self.step(node, reconciler::Event::Ordered { order, call: 0 });
+        let request = AdminRequest::Drain;
+        self.step(node, reconciler::Event::AdminRequest { request, call: 0 });
     }
 
     pub(super) fn stop(&mut self, node: NodeId) {

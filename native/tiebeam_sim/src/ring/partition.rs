@@ -221,7 +221,7 @@ impl World {
         let failures = self.nodes[node].failed_starts.entry(slot).or_default();
         *failures += 1;
         let hands_on = *failures > MAX_RESTARTS;
-        self.step(node, reconciler::Event::Ended(slot));
+        self.step(node, reconciler::Event::Exited(slot));
         if hands_on {
             self.reconcile(node, |reconciler, now, actions| {
                 reconciler.hand_on(now, slot, actions)
@@ -529,7 +529,7 @@ impl World {
             self.record_obstruction(slot, Duration::ZERO);
         }
         self.schedule_poll(node);
-        let ended = Message::Reconciler(reconciler::Event::Ended(slot));
-        self.after(Duration::ZERO, Event::Node(node, ended));
+        let exited = Message::Reconciler(reconciler::Event::Exited(slot));
+        self.after(Duration::ZERO, Event::Node(node, exited));
     }
 }

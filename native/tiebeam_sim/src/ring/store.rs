@@ -26,7 +26,7 @@ pub(super) enum Command {
     Claim {
         wait: Duration,
     },
-    GiveBack {
+    ReleaseClaim {
         token: u64,
         wait: Duration,
     },
@@ -132,9 +132,9 @@ impl World {
                 let why = Refused::Unanswered;
                 (wait, reconciler::Event::Refused { slot, why })
             }
-            Command::GiveBack { token, wait } if self.now + wait < end => {
+            Command::ReleaseClaim { token, wait } if self.now + wait < end => {
                 let done = false;
-                (wait, reconciler::Event::GivenBack { slot, token, done })
+                (wait, reconciler::Event::ClaimReleased { slot, token, done })
             }
             _ => return self.at(end, Event::Store(StoreEvent::Received(node, slot, command))),
         };
@@ -187,12 +187,12 @@ impl World {
                 self.set_claim(slot, Some((node, token)));
                 Message::Reconciler(reconciler::Event::Granted { slot, token })
             }
-            Command::GiveBack { token, .. } => {
+            Command::ReleaseClaim { token, .. } => {
                 if self.store.claims[slot] == Some((node, token)) {
                     self.set_claim(slot, None);
                 }
                 let done = true;
-                Message::Reconciler(reconciler::Event::GivenBack { slot, token, done })
+                Message::Reconciler(reconciler::Event::ClaimReleased { slot, token, done })
             }
             // Writes are fenced by the claim.
             Command::Put { .. } | Command::Delete(_) if !is_holder => return,

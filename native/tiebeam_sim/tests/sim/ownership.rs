@@ -85,13 +85,13 @@ const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Susp
 
 const RING_MUTANTS: &[Pinned] = &[
     (mutant!(slots, RunsUnclaimed), Rule::Fencing, 265),
-    (mutant!(slots, GiveBackBeforeEnd), Rule::Fencing, 5),
+    (mutant!(slots, ReleasesBeforeExit), Rule::Fencing, 5),
     (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 12009),
     (mutant!(slots, LossWithoutHurry), Rule::Suspension, 25),
     (mutant!(slots, LossWhileEndingIgnored), Rule::Suspension, 25),
     (mutant!(slots, ServerNotNeeded), Rule::Suspension, 86),
     (mutant!(slots, NoKill), Rule::Suspension, 25),
-    (mutant!(slots, GivenBackOnce), Rule::Liveness, 449),
+    (mutant!(slots, ReleasesOnce), Rule::Liveness, 449),
     (mutant!(slots, AskedOnce), Rule::Liveness, 1665),
     (mutant!(slots, DrainTakesGrants), Rule::Liveness, 9365),
     (mutant!(slots, UnableKeepsShare), Rule::Liveness, 449),

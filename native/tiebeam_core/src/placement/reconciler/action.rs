@@ -9,8 +9,8 @@ use crate::time::Duration;
 /// An action for the driver of a [`Reconciler`](super::Reconciler).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Read the tables, and reply with [`Event::Seen`](super::Event::Seen).
-    Look,
+    /// Read the tables, and reply with [`Event::Snapshot`](super::Event::Snapshot).
+    ReadView,
     /// Publish these properties, and any other state that peers need, before performing later
     /// actions. Reply with [`Event::Published`](super::Event::Published).
     Publish(Participant),
@@ -24,7 +24,7 @@ pub enum Action {
         in_line: bool,
     },
     /// Release a slot's claim.
-    GiveBack {
+    ReleaseClaim {
         /// The slot.
         slot: usize,
         /// The claim's fencing token.

@@ -11,8 +11,7 @@ const MAX_CALLERS: usize = 1024;
 
 /// An admin request that any node may send to a participant. Most change its published properties.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(alias = "AdminRequest")]
-pub enum Order {
+pub enum AdminRequest {
     /// Rebalance immediately, ignoring the threshold and the cooldown.
     Rebalance,
     /// Stop or resume accepting new slots. Resuming also undoes a drain, once that has completed.
@@ -66,7 +65,7 @@ impl Refusal {
     }
 }
 
-impl Order {
+impl AdminRequest {
     /// Applies the request to the properties with which a participant that is not running will
     /// start. It holds no slots, so a drain and its undoing are immediate.
     ///
@@ -100,32 +99,34 @@ impl Reconciler {
     pub(super) fn on_admin_request(
         &mut self,
         now: Instant,
-        request: Order,
+        request: AdminRequest,
         call: u64,
         actions: &mut Vec<Action>,
     ) {
         self.unpin_declined();
         let result = match request {
-            Order::Drain | Order::StepDown(_) if self.callers.len() >= MAX_CALLERS => {
+            AdminRequest::Drain | AdminRequest::StepDown(_)
+                if self.callers.len() >= MAX_CALLERS =>
+            {
                 Err(Refusal::Busy)
             }
-            Order::Drain => {
+            AdminRequest::Drain => {
                 self.callers.push(call);
                 return self.leave(now, Reason::Drain, actions);
             }
-            Order::StepDown(token) if self.holds(0, token) => {
+            AdminRequest::StepDown(token) if self.holds(0, token) => {
                 self.callers.push(call);
                 return self.release(now, 0, Some(Reason::StepDown), actions);
             }
-            Order::StepDown(_) => Err(Refusal::Passive),
-            Order::Rebalance => {
+            AdminRequest::StepDown(_) => Err(Refusal::Passive),
+            AdminRequest::Rebalance => {
                 self.moves.by_hand = true;
                 self.planned = false;
                 self.next_poll = now;
                 Ok(())
             }
             request => self.refusal(&request).map_or(Ok(()), Err).map(|()| {
-                if let Order::Cordon(cordoned) = request {
+                if let AdminRequest::Cordon(cordoned) = request {
                     self.cordoned = cordoned;
                     self.is_cordon_inherited &= cordoned;
                     self.undoes_drain |= !cordoned && self.participant.draining;
@@ -151,8 +152,8 @@ impl Reconciler {
         }
     }
 
-    fn refusal(&self, request: &Order) -> Option<Refusal> {
-        let Order::Pin(slot) = request else {
+    fn refusal(&self, request: &AdminRequest) -> Option<Refusal> {
+        let AdminRequest::Pin(slot) = request else {
             return None;
         };
         let pinned = &self.participant.pinned;
@@ -172,8 +173,8 @@ impl Reconciler {
     /// Whether this node may hold slots. Assumed true before the first table read, because the
     /// caller must not block.
     fn is_eligible(&self) -> bool {
-        self.seen.as_ref().is_none_or(|seen| {
-            let view = self.settings.view(seen);
+        self.snapshot.as_ref().is_none_or(|snapshot| {
+            let view = self.settings.view(snapshot);
             view.eligible().any(|node| *node == self.settings.me)
         })
     }

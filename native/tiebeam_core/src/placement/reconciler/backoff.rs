@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Action, Reason, Reconciler, Seen};
+use super::{Action, Reason, Reconciler, Snapshot};
 use crate::identity::NodeName;
 use crate::time::{Duration, Instant};
 
@@ -75,9 +75,9 @@ impl Reconciler {
     /// view again, so that it does not start whenever that one moves.
     pub(super) fn release_if_unable(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let is_unable = self
-            .seen
+            .snapshot
             .as_ref()
-            .is_some_and(|seen| seen.led && !seen.able);
+            .is_some_and(|snapshot| snapshot.led && !snapshot.able);
         let yields = is_unable && self.settings.is_eventual();
         self.settled &= !yields;
         if yields || (is_unable && self.has_successor()) {
@@ -104,13 +104,16 @@ impl Reconciler {
 
     /// Whether another node takes new slots.
     pub(super) fn has_successor(&self) -> bool {
-        let seen = self.seen.as_ref();
-        seen.is_some_and(|seen| self.open_peers(seen).next().is_some())
+        let snapshot = self.snapshot.as_ref();
+        snapshot.is_some_and(|snapshot| self.open_peers(snapshot).next().is_some())
     }
 
     /// The other nodes that are eligible and not cordoned.
-    pub(super) fn open_peers<'a>(&'a self, seen: &'a Seen) -> impl Iterator<Item = &'a NodeName> {
-        let view = self.settings.view(seen);
+    pub(super) fn open_peers<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+    ) -> impl Iterator<Item = &'a NodeName> {
+        let view = self.settings.view(snapshot);
         let eligible = view.eligible();
         eligible.filter(move |node| **node != self.settings.me && !view.is_closed(node))
     }

@@ -124,7 +124,10 @@ impl Reconciler {
     /// A pin must neither take a slot back from its next holder, nor override an operator's move.
     fn may_pin(&self, slot: usize) -> bool {
         let held = self.slots.get(&slot);
-        let mut participants = self.seen.iter().flat_map(|seen| &seen.participants);
+        let mut participants = self
+            .snapshot
+            .iter()
+            .flat_map(|snapshot| &snapshot.participants);
         held.is_some_and(|held| !held.is_suspended && !held.is_released())
             && !participants
                 .any(|(node, at)| *node != self.settings.me && at.pinned.contains(&slot))

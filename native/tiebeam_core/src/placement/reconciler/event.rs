@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::admin_request::Order;
+use super::admin_request::AdminRequest;
 use crate::identity::NodeName;
 use crate::placement::Participant;
 
@@ -14,8 +14,9 @@ pub enum Event {
     Woke,
     /// The tables of participants, claims or the leader have changed.
     Changed,
-    /// The reply to [`Action::Look`](super::Action::Look). Omitted if the driver has no tables.
-    Seen(Seen),
+    /// The reply to [`Action::ReadView`](super::Action::ReadView). Omitted if the driver has no
+    /// tables.
+    Snapshot(Snapshot),
     /// The reply to [`Action::Publish`](super::Action::Publish): whether it succeeded. The driver
     /// also sends `false` if it fails to publish other state for this node.
     Published(bool),
@@ -33,8 +34,8 @@ pub enum Event {
         /// The reason.
         why: Refused,
     },
-    /// The reply to [`Action::GiveBack`](super::Action::GiveBack).
-    GivenBack {
+    /// The reply to [`Action::ReleaseClaim`](super::Action::ReleaseClaim).
+    ClaimReleased {
         /// The slot.
         slot: usize,
         /// The claim's fencing token.
@@ -55,13 +56,13 @@ pub enum Event {
     /// The runner of a slot is ready.
     Started(usize),
     /// A slot's runner exited for any reason, and all of its work has stopped.
-    Ended(usize),
+    Exited(usize),
     /// The process that is notified of followed slots exited.
-    FollowerEnded,
+    FollowerExited,
     /// An admin request from an operator or the application.
-    Ordered {
+    AdminRequest {
         /// The request.
-        order: Order,
+        request: AdminRequest,
         /// The call ID, for [`Action::Answer`](super::Action::Answer).
         call: u64,
     },
@@ -69,8 +70,7 @@ pub enum Event {
 
 /// A snapshot of a task in the local tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[doc(alias = "Snapshot")]
-pub struct Seen {
+pub struct Snapshot {
     /// The participants and their published properties.
     pub participants: BTreeMap<NodeName, Participant>,
     /// The holder of each slot.
@@ -85,7 +85,7 @@ pub struct Seen {
     pub alike: bool,
 }
 
-impl Seen {
+impl Snapshot {
     /// Removes the participants among `suspects` that hold no slot. The others would keep slots
     /// free for a node that cannot claim them, and that has no session whose expiry would remove
     /// it. Pass the suspect members, and those that the leader

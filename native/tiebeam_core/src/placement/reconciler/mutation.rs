@@ -14,7 +14,7 @@ pub enum Mutation {
     /// A slot runs although another node holds its claim.
     RunsUnclaimed,
     /// A claim is released as soon as its runner is asked to stop.
-    GiveBackBeforeEnd,
+    ReleasesBeforeExit,
     /// A grant is used although its loss was already reported.
     EarlyLossForgotten,
     /// After a loss, the runner gets the full graceful release timeout.
@@ -26,7 +26,7 @@ pub enum Mutation {
     /// A runner that times out is not killed.
     NoKill,
     /// A failed release is not retried.
-    GivenBackOnce,
+    ReleasesOnce,
     /// A refused claim is not retried.
     AskedOnce,
     /// A claim that is granted to a draining node is used.
@@ -53,13 +53,13 @@ impl Mutation {
     /// All other mutations.
     pub const ALL: [Self; 11] = [
         Self::RunsUnclaimed,
-        Self::GiveBackBeforeEnd,
+        Self::ReleasesBeforeExit,
         Self::EarlyLossForgotten,
         Self::LossWithoutHurry,
         Self::LossWhileEndingIgnored,
         Self::ServerNotNeeded,
         Self::NoKill,
-        Self::GivenBackOnce,
+        Self::ReleasesOnce,
         Self::AskedOnce,
         Self::DrainTakesGrants,
         Self::UnableKeepsShare,

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::Seen;
+use super::Snapshot;
 use super::mutation::Mutation;
 use crate::identity::NodeName;
 use crate::placement::{Participant, Policy, Task, View};
@@ -101,15 +101,15 @@ impl Settings {
         }
     }
 
-    pub(super) fn view<'a>(&'a self, seen: &'a Seen) -> View<'a> {
+    pub(super) fn view<'a>(&'a self, snapshot: &'a Snapshot) -> View<'a> {
         View {
             task: Task {
                 name: &self.name,
                 most: self.most,
             },
             policy: &self.policy,
-            holders: &seen.holders,
-            participants: &seen.participants,
+            holders: &snapshot.holders,
+            participants: &snapshot.participants,
         }
     }
 

@@ -229,7 +229,7 @@ impl Reconciler {
 
     fn release_claim(&mut self, slot: usize, token: u64, actions: &mut Vec<Action>) {
         self.enter(slot, SlotState::Returning, None);
-        actions.push(Action::GiveBack {
+        actions.push(Action::ReleaseClaim {
             slot,
             token,
             wait: RELEASE_TIMEOUT,
@@ -243,7 +243,7 @@ impl Reconciler {
             return;
         }
         // Retry an unconfirmed release, or this node would keep a claim for which it runs nothing.
-        if done || self.is_exiting() || self.settings.has_mutation(Mutation::GivenBackOnce) {
+        if done || self.is_exiting() || self.settings.has_mutation(Mutation::ReleasesOnce) {
             self.forget(now, slot);
         } else {
             self.enter(slot, SlotState::Returning, Some(now + RETRY_DELAY));
@@ -420,7 +420,7 @@ impl Reconciler {
         self.enter(slot, SlotState::Stopping, Some(until));
         actions.push(Action::Release { slot, reason });
         if let Some(token) = claim
-            && self.settings.has_mutation(Mutation::GiveBackBeforeEnd)
+            && self.settings.has_mutation(Mutation::ReleasesBeforeExit)
         {
             self.release_claim(slot, token, actions);
         }

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 use core::slice;
 
 use super::{
-    Action, Event, Limits, MAX_PENDING_CLAIMS, Order, Reason, Reconciler, Refusal, Refused, Seen,
-    Settings, Sharing, Warning,
+    Action, AdminRequest, Event, Limits, MAX_PENDING_CLAIMS, Reason, Reconciler, Refusal, Refused,
+    Settings, Sharing, Snapshot, Warning,
 };
 use crate::identity::NodeName;
 use crate::placement::{Moves, Participant};
@@ -33,11 +33,11 @@ fn settings(slots: usize) -> Settings {
     }
 }
 
-/// A driver that replies to [`Action::Look`] and [`Action::Publish`] automatically.
+/// A driver that replies to [`Action::ReadView`] and [`Action::Publish`] automatically.
 struct Driver {
     reconciler: Reconciler,
     now: Instant,
-    seen: Seen,
+    snapshot: Snapshot,
     /// Whether the cluster server is running.
     served: bool,
 }
@@ -45,7 +45,7 @@ struct Driver {
 impl Driver {
     fn new(settings: Settings) -> Self {
         let participants = BTreeMap::from([(settings.me.clone(), Participant::default())]);
-        let seen = Seen {
+        let snapshot = Snapshot {
             participants,
             holders: vec![None; settings.slots],
             led: true,
@@ -55,7 +55,7 @@ impl Driver {
         Self {
             reconciler: Reconciler::new(settings),
             now: Instant::ZERO,
-            seen,
+            snapshot,
             served: true,
         }
     }
@@ -64,7 +64,7 @@ impl Driver {
     fn with_slots(settings: Settings) -> Self {
         let mut driver = Self::new(settings);
         driver.wait(SETTLE);
-        for slot in 0..driver.seen.holders.len() {
+        for slot in 0..driver.snapshot.holders.len() {
             let started = driver.grant(slot, slot as u64 + 1);
             let token = Some(slot as u64 + 1);
             assert_eq!(started, [Action::Start { slot, token }]);
@@ -88,7 +88,7 @@ impl Driver {
         loop {
             for action in actions.drain(..) {
                 match action {
-                    Action::Look => events.push_back(Event::Seen(self.seen.clone())),
+                    Action::ReadView => events.push_back(Event::Snapshot(self.snapshot.clone())),
                     Action::Publish(_) => events.push_back(Event::Published(self.served)),
                     action => emitted.push(action),
                 }
@@ -102,7 +102,7 @@ impl Driver {
 
     /// Adds or updates a peer, and returns the slots that are released within a second.
     fn join(&mut self, peer: Participant) -> Vec<usize> {
-        self.seen.participants.insert(node("b@h"), peer);
+        self.snapshot.participants.insert(node("b@h"), peer);
         self.handle(Event::Changed);
         released(&self.wait(Duration::from_secs(1)))
     }
@@ -126,8 +126,8 @@ impl Driver {
         self.call(|reconciler, now, actions| reconciler.stop(now, StopPlan::default(), actions))
     }
 
-    fn admin_request(&mut self, order: Order) -> Vec<Action> {
-        self.handle(Event::Ordered { order, call: 7 })
+    fn admin_request(&mut self, request: AdminRequest) -> Vec<Action> {
+        self.handle(Event::AdminRequest { request, call: 7 })
     }
 }
 
@@ -149,7 +149,7 @@ fn released(actions: &[Action]) -> Vec<usize> {
 
 fn released_claims(actions: &[Action]) -> Vec<usize> {
     let slot = |action: &Action| match action {
-        Action::GiveBack { slot, .. } => Some(*slot),
+        Action::ReleaseClaim { slot, .. } => Some(*slot),
         _ => None,
     };
     actions.iter().filter_map(slot).collect()
@@ -170,14 +170,14 @@ fn reply(result: Result<(), Refusal>) -> Action {
 #[test]
 fn claims_await_stable_view_and_leader() {
     let mut driver = Driver::new(settings(4));
-    driver.seen.led = false;
+    driver.snapshot.led = false;
     assert_eq!(driver.wait(SETTLE), []);
-    driver.seen.led = true;
+    driver.snapshot.led = true;
     driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(200)), []);
     // Another change restarts the settle timer.
     let other = Participant::default();
-    driver.seen.participants.insert(node("b@h"), other);
+    driver.snapshot.participants.insert(node("b@h"), other);
     driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(250)), []);
     let requested = claimed(&driver.wait(Duration::from_millis(250)));
@@ -188,10 +188,10 @@ fn claims_await_stable_view_and_leader() {
 #[test]
 fn settings_mismatch_blocks_moves() {
     let mut driver = Driver::new(settings(4));
-    driver.seen.alike = false;
+    driver.snapshot.alike = false;
     let mismatch = Action::Warn(Warning::Unlike);
     assert_eq!(driver.wait(Duration::from_secs(20)), [mismatch]);
-    driver.seen.alike = true;
+    driver.snapshot.alike = true;
     driver.handle(Event::Changed);
     assert_eq!(claimed(&driver.wait(Duration::from_secs(1))).len(), 4);
 }
@@ -208,18 +208,18 @@ fn concurrent_claims_are_bounded() {
 fn slot_is_released_after_runner_exits() {
     let mut driver = Driver::with_slots(settings(2));
     let other = Participant::default();
-    driver.seen.participants.insert(node("b@h"), other);
+    driver.snapshot.participants.insert(node("b@h"), other);
     driver.handle(Event::Changed);
     let emitted = driver.wait(Duration::from_millis(500));
     let [Action::Release { slot, reason }] = emitted[..] else {
         panic!("{emitted:?}");
     };
     assert_eq!(reason, Reason::Rebalance);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(slot))), [slot]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(slot))), [slot]);
     assert!(driver.reconciler.is_moving());
     // The release is retried until it is confirmed.
     let token = slot as u64 + 1;
-    let unknown = Event::GivenBack {
+    let unknown = Event::ClaimReleased {
         slot,
         token,
         done: false,
@@ -229,8 +229,8 @@ fn slot_is_released_after_runner_exits() {
         released_claims(&driver.wait(Duration::from_secs(1))),
         [slot]
     );
-    driver.seen.holders[slot] = Some(node("b@h"));
-    driver.handle(Event::GivenBack {
+    driver.snapshot.holders[slot] = Some(node("b@h"));
+    driver.handle(Event::ClaimReleased {
         slot,
         token,
         done: true,
@@ -252,14 +252,14 @@ fn slow_start_is_killed() {
     assert_eq!(driver.wait(Duration::from_secs(29)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), [kill(0, false)]);
     // The runner restarts, and is asked to stop.
-    assert_eq!(driver.handle(Event::Ended(0)).len(), 1);
+    assert_eq!(driver.handle(Event::Exited(0)).len(), 1);
     assert_eq!(
-        driver.admin_request(Order::Drain),
+        driver.admin_request(AdminRequest::Drain),
         [release(0, Reason::Drain)]
     );
     assert_eq!(driver.wait(Duration::from_millis(29_999)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), [kill(0, true)]);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
 }
 
 #[test]
@@ -273,12 +273,12 @@ fn lost_slot_stops_before_reassignment() {
     assert_eq!(driver.handle(lose(0)), []);
     assert_eq!(driver.wait(Duration::from_millis(49)), []);
     assert_eq!(driver.wait(Duration::from_millis(1)), [kill(0, true)]);
-    assert_eq!(driver.handle(Event::Ended(0)), []);
+    assert_eq!(driver.handle(Event::Exited(0)), []);
     // A loss shortens a graceful release in progress.
-    driver.admin_request(Order::Drain);
+    driver.admin_request(AdminRequest::Drain);
     assert_eq!(driver.handle(lose(1)), [release(1, Reason::Lost)]);
     assert_eq!(driver.wait(Duration::from_millis(50)), [kill(1, true)]);
-    assert_eq!(driver.handle(Event::Ended(1)), [reply(Ok(()))]);
+    assert_eq!(driver.handle(Event::Exited(1)), [reply(Ok(()))]);
 }
 
 /// The loss may be that of an earlier claim with the same token. The node would then wait for a
@@ -289,9 +289,12 @@ fn already_lost_grant_is_released() {
     driver.wait(SETTLE);
     driver.handle(Event::Lost { slot: 0, token: 5 });
     let (slot, token, wait) = (0, 5, super::RELEASE_TIMEOUT);
-    assert_eq!(driver.grant(0, 5), [Action::GiveBack { slot, token, wait }]);
+    assert_eq!(
+        driver.grant(0, 5),
+        [Action::ReleaseClaim { slot, token, wait }]
+    );
     let done = true;
-    driver.handle(Event::GivenBack { slot, token, done });
+    driver.handle(Event::ClaimReleased { slot, token, done });
     // The claim is requested again. An older loss is ignored.
     assert_eq!(claimed(&driver.wait(SETTLE)), [0]);
     driver.handle(Event::Lost { slot: 0, token: 5 });
@@ -338,23 +341,23 @@ fn failed_runner_restarts_up_to_limit() {
         slot: 0,
         token: Some(1),
     };
-    assert_eq!(driver.handle(Event::Ended(0)), slice::from_ref(&start));
+    assert_eq!(driver.handle(Event::Exited(0)), slice::from_ref(&start));
     // The second restart is delayed.
-    assert_eq!(driver.handle(Event::Ended(0)), []);
+    assert_eq!(driver.handle(Event::Exited(0)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), slice::from_ref(&start));
     // Old failures do not count.
     driver.wait(Duration::from_secs(10));
-    assert_eq!(driver.handle(Event::Ended(0)), [start]);
-    assert_eq!(driver.handle(Event::Ended(0)), []);
-    let emitted = driver.handle(Event::Ended(1));
+    assert_eq!(driver.handle(Event::Exited(0)), [start]);
+    assert_eq!(driver.handle(Event::Exited(0)), []);
+    let emitted = driver.handle(Event::Exited(1));
     assert_eq!(emitted[0], Action::GiveUp);
     assert_eq!(released_claims(&emitted), [0, 1]);
-    driver.handle(Event::GivenBack {
+    driver.handle(Event::ClaimReleased {
         slot: 0,
         token: 1,
         done: true,
     });
-    let emitted = driver.handle(Event::GivenBack {
+    let emitted = driver.handle(Event::ClaimReleased {
         slot: 1,
         token: 2,
         done: false,
@@ -370,25 +373,25 @@ fn drained_node_claims_no_slots() {
     driver.wait(SETTLE);
     driver.grant(0, 1);
     assert_eq!(
-        driver.admin_request(Order::Drain),
+        driver.admin_request(AdminRequest::Drain),
         [release(0, Reason::Drain)]
     );
     // A claim granted now is released.
     assert_eq!(released_claims(&driver.grant(1, 2)), [1]);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
-    let returned = |slot, token| Event::GivenBack {
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
+    let returned = |slot, token| Event::ClaimReleased {
         slot,
         token,
         done: true,
     };
     assert_eq!(driver.handle(returned(0, 1)), []);
     assert_eq!(driver.handle(returned(1, 2)), [reply(Ok(()))]);
-    assert_eq!(driver.admin_request(Order::Drain), [reply(Ok(()))]);
+    assert_eq!(driver.admin_request(AdminRequest::Drain), [reply(Ok(()))]);
     assert_eq!(
-        driver.admin_request(Order::Pin(0)),
+        driver.admin_request(AdminRequest::Pin(0)),
         [reply(Err(Refusal::Draining))]
     );
-    driver.admin_request(Order::Rebalance);
+    driver.admin_request(AdminRequest::Rebalance);
     driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_secs(60)), []);
     assert_eq!(driver.stop(), [Action::Withdraw, Action::End]);
@@ -403,7 +406,7 @@ fn grant_after_shutdown_is_released() {
     let emitted = driver.grant(1, 5);
     assert!(matches!(
         emitted[..],
-        [Action::GiveBack {
+        [Action::ReleaseClaim {
             slot: 1,
             token: 5,
             ..
@@ -430,18 +433,18 @@ fn drain_awaits_runner_that_outlasts_shutdown() {
     settings.limits.lost = Duration::from_secs(600);
     let mut driver = Driver::with_slots(settings);
     driver.handle(Event::Lost { slot: 0, token: 1 });
-    driver.admin_request(Order::Drain);
+    driver.admin_request(AdminRequest::Drain);
     driver.stop();
     assert_eq!(driver.wait(Duration::from_secs(96)), [kill(0, true)]);
     let end = [Action::Withdraw, reply(Ok(())), Action::End];
-    assert_eq!(driver.handle(Event::Ended(0)), end);
+    assert_eq!(driver.handle(Event::Exited(0)), end);
 }
 
 #[test]
 fn node_unable_to_claim_yields_its_share() {
     let mut driver = Driver::with_slots(settings(2));
     let eligible = |driver: &mut Driver, eligible| {
-        driver.seen.able = eligible;
+        driver.snapshot.able = eligible;
         driver.handle(Event::Changed);
         driver.wait(Duration::from_secs(1));
         assert!(driver.reconciler.is_published());
@@ -449,11 +452,11 @@ fn node_unable_to_claim_yields_its_share() {
     };
     assert!(eligible(&mut driver, false));
     // Other admin requests do not change that.
-    driver.admin_request(Order::Weight(200));
+    driver.admin_request(AdminRequest::Weight(200));
     assert!(driver.reconciler.participant.cordoned);
     assert!(!eligible(&mut driver, true));
     // An operator's cordon persists.
-    driver.admin_request(Order::Cordon(true));
+    driver.admin_request(AdminRequest::Cordon(true));
     assert!(eligible(&mut driver, false));
     assert!(eligible(&mut driver, true));
 }
@@ -462,20 +465,26 @@ fn node_unable_to_claim_yields_its_share() {
 fn admin_requests_update_published_state() {
     let mut driver = Driver::with_slots(settings(2));
     let mut submit = |request| driver.admin_request(request);
-    assert_eq!(submit(Order::Pin(2)), [reply(Err(Refusal::NoSuchSlot))]);
-    assert_eq!(submit(Order::Pin(1)), [reply(Ok(()))]);
-    assert_eq!(submit(Order::Cordon(true)), [reply(Ok(()))]);
-    assert_eq!(submit(Order::Pin(0)), [reply(Err(Refusal::Cordoned))]);
-    assert_eq!(submit(Order::Pin(1)), [reply(Ok(()))]);
-    submit(Order::Cordon(false));
+    assert_eq!(
+        submit(AdminRequest::Pin(2)),
+        [reply(Err(Refusal::NoSuchSlot))]
+    );
+    assert_eq!(submit(AdminRequest::Pin(1)), [reply(Ok(()))]);
+    assert_eq!(submit(AdminRequest::Cordon(true)), [reply(Ok(()))]);
+    assert_eq!(
+        submit(AdminRequest::Pin(0)),
+        [reply(Err(Refusal::Cordoned))]
+    );
+    assert_eq!(submit(AdminRequest::Pin(1)), [reply(Ok(()))]);
+    submit(AdminRequest::Cordon(false));
     driver.reconciler.settings.policy.on = Some(BTreeSet::new());
     let refused = reply(Err(Refusal::NotEligible));
-    assert_eq!(driver.admin_request(Order::Pin(0)), [refused]);
+    assert_eq!(driver.admin_request(AdminRequest::Pin(0)), [refused]);
 
     // The change is published before the reply.
     let mut actions = Vec::new();
-    let (order, call) = (Order::Weight(200), 7);
-    let event = Event::Ordered { order, call };
+    let (request, call) = (AdminRequest::Weight(200), 7);
+    let event = Event::AdminRequest { request, call };
     driver.reconciler.step(driver.now, event, &mut actions);
     let published = Participant {
         weight: 200,
@@ -489,8 +498,8 @@ fn admin_requests_update_published_state() {
 fn requested_rebalance_starts_immediately() {
     let mut driver = Driver::with_slots(settings(2));
     let other = Participant::default();
-    driver.seen.participants.insert(node("b@h"), other);
-    let emitted = driver.admin_request(Order::Rebalance);
+    driver.snapshot.participants.insert(node("b@h"), other);
+    let emitted = driver.admin_request(AdminRequest::Rebalance);
     assert!(matches!(
         emitted[..],
         [Action::Answer { .. }, Action::Release { .. }]
@@ -503,8 +512,8 @@ fn subscribers_are_notified_after_settling() {
         followers: 1,
         ..settings(2)
     });
-    driver.seen.led = false;
-    driver.seen.holders = vec![Some(node("b@h")); 2];
+    driver.snapshot.led = false;
+    driver.snapshot.holders = vec![Some(node("b@h")); 2];
     let both = Action::Follow(BTreeSet::from([0, 1]));
     assert_eq!(driver.wait(Duration::from_millis(299)), []);
     assert_eq!(
@@ -512,10 +521,13 @@ fn subscribers_are_notified_after_settling() {
         slice::from_ref(&both)
     );
     assert_eq!(driver.wait(Duration::from_secs(20)), []);
-    assert_eq!(driver.handle(Event::FollowerEnded), []);
+    assert_eq!(driver.handle(Event::FollowerExited), []);
     assert_eq!(driver.wait(Duration::from_millis(100)), [both]);
     let none = Action::Follow(BTreeSet::new());
-    assert_eq!(driver.admin_request(Order::Drain), [none, reply(Ok(()))]);
+    assert_eq!(
+        driver.admin_request(AdminRequest::Drain),
+        [none, reply(Ok(()))]
+    );
 }
 
 #[test]
@@ -536,10 +548,10 @@ fn eventual_slot_survives_cluster_exit() {
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
     assert!(driver.reconciler.is_published());
     assert_eq!(
-        driver.admin_request(Order::Drain),
+        driver.admin_request(AdminRequest::Drain),
         [release(0, Reason::Drain)]
     );
-    assert_eq!(driver.handle(Event::Ended(0)), [reply(Ok(()))]);
+    assert_eq!(driver.handle(Event::Exited(0)), [reply(Ok(()))]);
 
     // A cordoned node starts none.
     let mut driver = Driver::new(Settings {
@@ -548,11 +560,11 @@ fn eventual_slot_survives_cluster_exit() {
     });
     driver.served = false;
     driver.handle(Event::Woke);
-    driver.admin_request(Order::Cordon(true));
+    driver.admin_request(AdminRequest::Cordon(true));
     driver.served = true;
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
     assert_eq!(
-        driver.admin_request(Order::Cordon(false)),
+        driver.admin_request(AdminRequest::Cordon(false)),
         [reply(Ok(())), start]
     );
 }
@@ -564,7 +576,7 @@ fn cluster_exit_drops_claims() {
     driver.served = false;
     assert_eq!(driver.handle(Event::ServerGone), lost);
     for slot in 0..2 {
-        driver.handle(Event::Ended(slot));
+        driver.handle(Event::Exited(slot));
     }
     assert_eq!(driver.wait(Duration::from_secs(5)), []);
     driver.served = true;
@@ -608,7 +620,7 @@ fn standby_queues_for_claim_and_yields() {
         []
     );
     assert_eq!(driver.wait(Duration::from_secs(1)), standby_claim);
-    let step_down = Order::StepDown(3);
+    let step_down = AdminRequest::StepDown(3);
     let passive = reply(Err(Refusal::Passive));
     assert_eq!(
         driver.admin_request(step_down.clone()),
@@ -617,14 +629,14 @@ fn standby_queues_for_claim_and_yields() {
 
     let token = 3;
     assert_eq!(driver.grant(0, token).len(), 1);
-    assert_eq!(driver.admin_request(Order::StepDown(2)), [passive]);
+    assert_eq!(driver.admin_request(AdminRequest::StepDown(2)), [passive]);
     assert_eq!(
         driver.admin_request(step_down),
         [release(0, Reason::StepDown)]
     );
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
     let done = true;
-    let returned = |token| Event::GivenBack {
+    let returned = |token| Event::ClaimReleased {
         slot: 0,
         token,
         done,
@@ -635,14 +647,14 @@ fn standby_queues_for_claim_and_yields() {
 
     // Failed work is tried elsewhere. The claim may be lost before its release is confirmed.
     driver.grant(0, 4);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
     assert_eq!(driver.handle(Event::Lost { slot: 0, token: 4 }), []);
     driver.handle(returned(4));
     assert_eq!(driver.wait(cooldown), standby_claim);
     // A lost claim is requested again immediately.
     driver.grant(0, 5);
     driver.handle(Event::Lost { slot: 0, token: 5 });
-    assert_eq!(driver.handle(Event::Ended(0)), standby_claim);
+    assert_eq!(driver.handle(Event::Exited(0)), standby_claim);
     assert_eq!(driver.stop(), [Action::End]);
 }
 
@@ -655,11 +667,11 @@ fn name_is_released_despite_server_exit() {
     });
     assert_eq!(claimed(&driver.wait(Duration::from_secs(1))), [0]);
     driver.grant(0, 1);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
     driver.handle(Event::ServerGone);
     assert_eq!(released_claims(&driver.wait(Duration::from_secs(1))), [0]);
     let (slot, token, done) = (0, 1, true);
-    driver.handle(Event::GivenBack { slot, token, done });
+    driver.handle(Event::ClaimReleased { slot, token, done });
     assert_eq!(claimed(&driver.wait(Duration::from_secs(6))), [0]);
 }
 
@@ -671,7 +683,7 @@ fn eventual_singleton_stands_by_beside_a_strong_one() {
         ..settings(1)
     });
     let set_able = |driver: &mut Driver, able, millis| {
-        driver.seen.able = able;
+        driver.snapshot.able = able;
         driver.handle(Event::Changed);
         driver.wait(Duration::from_millis(millis))
     };
@@ -681,9 +693,9 @@ fn eventual_singleton_stands_by_beside_a_strong_one() {
     driver.handle(Event::Started(0));
 
     assert_eq!(released(&set_able(&mut driver, false, 100)), [0]);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
     let (slot, token, done) = (0, 1, true);
-    driver.handle(Event::GivenBack { slot, token, done });
+    driver.handle(Event::ClaimReleased { slot, token, done });
     assert_eq!(driver.wait(Duration::from_secs(20)), []);
 
     // The strong singleton moves.
@@ -707,10 +719,10 @@ fn eventual_successor_follows_from_tables() {
     // A node that has just started may not know the holder yet.
     assert_eq!(driver.handle(Event::Woke), []);
     assert_eq!(driver.wait(Duration::from_millis(100)), []);
-    driver.seen.holders[0] = Some(others[0].clone());
+    driver.snapshot.holders[0] = Some(others[0].clone());
     for other in others.clone() {
         driver
-            .seen
+            .snapshot
             .participants
             .insert(other, Participant::default());
     }
@@ -718,24 +730,24 @@ fn eventual_successor_follows_from_tables() {
     assert_eq!(driver.wait(Duration::from_secs(20)), []);
 
     // The holder is gone. One of the other two takes over immediately.
-    driver.seen.participants.remove(&others[0]);
-    driver.seen.holders[0] = None;
+    driver.snapshot.participants.remove(&others[0]);
+    driver.snapshot.holders[0] = None;
     driver.handle(Event::Changed);
     let emitted = driver.wait(Duration::from_millis(10));
-    let view = driver.reconciler.settings.view(&driver.seen);
+    let view = driver.reconciler.settings.view(&driver.snapshot);
     let theirs = view.turn(&others[1], driver.now, &Moves::default(), false);
     assert_eq!(emitted.len() + theirs.acquire.len(), 1, "{emitted:?}");
-    driver.seen.participants.remove(&others[1]);
+    driver.snapshot.participants.remove(&others[1]);
     driver.handle(Event::Changed);
     let emitted = [emitted, driver.wait(Duration::from_millis(10))].concat();
     assert_eq!(emitted, claim);
     assert_eq!(driver.grant(0, 1).len(), 1);
 
     // Exited work should move, so this node publishes a cordon once the slot is free.
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
     let (slot, token, done) = (0, 1, true);
     let mut actions = Vec::new();
-    let returned = Event::GivenBack { slot, token, done };
+    let returned = Event::ClaimReleased { slot, token, done };
     driver.reconciler.step(driver.now, returned, &mut actions);
     assert!(matches!(&actions[..], [Action::Publish(expected)] if expected.cordoned));
     driver.handle(Event::Published(true));
@@ -744,12 +756,12 @@ fn eventual_successor_follows_from_tables() {
 
     // Another node holds the slot after a netsplit, so this one returns to standby immediately.
     driver.grant(0, 2);
-    driver.seen.holders[0] = Some(others[1].clone());
+    driver.snapshot.holders[0] = Some(others[1].clone());
     let lost = Event::Lost { slot, token: 2 };
     assert_eq!(driver.handle(lost), [release(0, Reason::Lost)]);
-    assert_eq!(driver.handle(Event::Ended(0)), []);
+    assert_eq!(driver.handle(Event::Exited(0)), []);
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
-    driver.seen.holders[0] = None;
+    driver.snapshot.holders[0] = None;
     driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_millis(10)), claim);
     let end = [Action::Withdraw, Action::End];
@@ -759,7 +771,7 @@ fn eventual_successor_follows_from_tables() {
 /// Creates a node that runs the only slot, and a peer with these properties.
 fn with_peer(peer: Participant) -> Driver {
     let mut driver = Driver::with_slots(settings(1));
-    driver.seen.participants.insert(node("b@h"), peer);
+    driver.snapshot.participants.insert(node("b@h"), peer);
     driver.wait(Duration::from_secs(10));
     driver
 }
@@ -796,10 +808,10 @@ fn changed_cordon_reason_is_published() {
     let mut published = Vec::new();
     relocate(&mut driver);
     for (is_able, is_cordoned) in [(true, false), (false, false), (false, true)] {
-        driver.seen.able = is_able;
+        driver.snapshot.able = is_able;
         driver.handle(Event::Changed);
-        let (order, call) = (Order::Cordon(is_cordoned), 1);
-        driver.handle(Event::Ordered { order, call });
+        let (request, call) = (AdminRequest::Cordon(is_cordoned), 1);
+        driver.handle(Event::AdminRequest { request, call });
         driver.wait(Duration::from_secs(1));
         published.extend(driver.reconciler.published_reason.map(|it| it.as_str()));
     }
@@ -816,7 +828,7 @@ fn backoff_requires_another_eligible_node() {
 
     let mut driver = with_peer(Participant::default());
     relocate(&mut driver);
-    driver.seen.participants.insert(node("b@h"), cordoned);
+    driver.snapshot.participants.insert(node("b@h"), cordoned);
     driver.handle(Event::Changed);
     driver.wait(Duration::from_secs(1));
     assert!(!driver.reconciler.participant.cordoned);
@@ -830,10 +842,10 @@ fn eager_node_claims_released_slot_immediately() {
             driver.reconciler = driver.reconciler.eager();
         }
         let peer = node("b@h");
-        driver.seen.holders = vec![Some(peer.clone()); 2];
-        (driver.seen.participants).insert(peer, Participant::default());
+        driver.snapshot.holders = vec![Some(peer.clone()); 2];
+        (driver.snapshot.participants).insert(peer, Participant::default());
         assert_eq!(driver.wait(SETTLE.times(2)), []);
-        driver.seen.holders[1] = None;
+        driver.snapshot.holders[1] = None;
         driver.handle(Event::Changed);
         let actions = driver.wait(Duration::from_millis(100));
         assert_eq!(claimed(&actions).len(), expected);
@@ -854,10 +866,10 @@ fn eager_node_waits_for_joins_but_not_for_departures() {
     for (peers, expected) in cases {
         let mut driver = Driver::new(settings(2));
         driver.reconciler = driver.reconciler.eager();
-        driver.seen.holders = vec![Some(node("b@h")); 2];
+        driver.snapshot.holders = vec![Some(node("b@h")); 2];
         driver.join(Participant::default());
-        driver.seen.holders = vec![None; 2];
-        let participants = &mut driver.seen.participants;
+        driver.snapshot.holders = vec![None; 2];
+        let participants = &mut driver.snapshot.participants;
         participants.remove(&node("b@h"));
         participants.extend(peers.into_iter().map(|(name, at)| (node(name), at)));
         driver.handle(Event::Changed);
@@ -870,9 +882,12 @@ fn eager_node_waits_for_joins_but_not_for_departures() {
 fn failed_partition_restarts_under_new_claim() {
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();
-    let actions = driver.handle(Event::Ended(0));
-    assert!(matches!(actions[..], [Action::GiveBack { token: 1, .. }]));
-    driver.handle(Event::GivenBack {
+    let actions = driver.handle(Event::Exited(0));
+    assert!(matches!(
+        actions[..],
+        [Action::ReleaseClaim { token: 1, .. }]
+    ));
+    driver.handle(Event::ClaimReleased {
         slot: 0,
         token: 1,
         done: true,
@@ -885,12 +900,12 @@ fn graceful_release_escalates_and_is_never_killed() {
     let mut driver = Driver::with_slots(settings(2));
     let slot = driver.join(Participant::default())[0];
     assert_eq!(driver.wait(Duration::from_secs(3600)), []);
-    let drained = driver.admin_request(Order::Drain);
+    let drained = driver.admin_request(AdminRequest::Drain);
     assert!(drained.contains(&release(slot, Reason::Drain)));
     assert_eq!(driver.wait(Duration::from_secs(3600)), []);
     let stopped = [0, 1].map(|slot| release(slot, Reason::Shutdown));
     assert_eq!(driver.stop(), stopped);
-    assert_eq!(driver.admin_request(Order::Drain), []);
+    assert_eq!(driver.admin_request(AdminRequest::Drain), []);
 }
 
 #[test]
@@ -902,13 +917,13 @@ fn free_slots_wait_for_neither_a_release_nor_changing_pins() {
         ref other => panic!("released {other:?}"),
     };
     let (token, done) = (gone as u64 + 1, true);
-    driver.handle(Event::Ended(gone));
+    driver.handle(Event::Exited(gone));
     let slot = gone;
-    driver.handle(Event::GivenBack { slot, token, done });
+    driver.handle(Event::ClaimReleased { slot, token, done });
     // The peer takes no slots after all, and keeps changing its pins.
     let mut claims = Vec::new();
     for round in 0..10 {
-        let peer = driver.seen.participants.get_mut(&node("b@h")).unwrap();
+        let peer = driver.snapshot.participants.get_mut(&node("b@h")).unwrap();
         (peer.cordoned, peer.pinned) = (true, BTreeSet::from([round]));
         driver.handle(Event::Changed);
         claims.extend(claimed(&driver.wait(Duration::from_millis(100))));
@@ -922,7 +937,7 @@ fn free_slots_do_not_wait_for_members_that_keep_changing() {
     let mut driver = Driver::with_slots(settings(4));
     driver.reconciler = driver.reconciler.eager();
     driver.handle(Event::Lost { slot: 0, token: 1 });
-    driver.handle(Event::Ended(0));
+    driver.handle(Event::Exited(0));
     let mut claims = Vec::new();
     for weight in 1..10 {
         let peer = Participant {
@@ -930,7 +945,7 @@ fn free_slots_do_not_wait_for_members_that_keep_changing() {
             cordoned: true,
             ..Participant::default()
         };
-        driver.seen.participants.insert(node("b@h"), peer);
+        driver.snapshot.participants.insert(node("b@h"), peer);
         driver.handle(Event::Changed);
         claims.extend(claimed(&driver.wait(Duration::from_millis(100))));
     }
@@ -941,7 +956,7 @@ fn free_slots_do_not_wait_for_members_that_keep_changing() {
 fn node_gets_no_share_before_it_has_seen_a_leader() {
     let mut driver = Driver::new(settings(4));
     let mut is_cordoned = |led| {
-        driver.seen.led = led;
+        driver.snapshot.led = led;
         driver.join(Participant::default());
         driver.reconciler.participant.cordoned
     };
@@ -960,15 +975,18 @@ fn reclaimed_slot_starts_and_is_released_again() {
     assert_eq!(driver.grant(slot, 5), [Action::Start { slot, token }]);
     let released = driver.handle(Event::Started(slot));
     assert_eq!(released, [release(slot, Reason::Shutdown)]);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(slot))), [slot]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(slot))), [slot]);
     let (token, done) = (5, true);
-    assert_eq!(driver.handle(Event::GivenBack { slot, token, done }), end);
+    assert_eq!(
+        driver.handle(Event::ClaimReleased { slot, token, done }),
+        end
+    );
 }
 
 #[test]
 fn unable_node_releases_slots_to_successor() {
     let mut driver = Driver::with_slots(settings(2));
-    driver.seen.able = false;
+    driver.snapshot.able = false;
     driver.handle(Event::Changed);
     assert_eq!(driver.wait(Duration::from_secs(1)), []);
     assert_eq!(driver.join(Participant::default()), [0, 1]);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_wire::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -128,7 +128,11 @@ impl TaskMember {
     /// settle.
     pub fn rebalance(&self) {
         // A send error means that the participant has exited.
-        let _ = self.0.channel().commands.send((Order::Rebalance, None));
+        let _ = self
+            .0
+            .channel()
+            .commands
+            .send((AdminRequest::Rebalance, None));
     }
 
     /// Returns whether this node's partitions or workers are moving or may need to. Does not block.
@@ -147,7 +151,7 @@ impl TaskMember {
     pub async fn drain(&self) {
         self.0.stop_restarting();
         let (commands, (drained, is_drained)) = (self.0.channel().commands, oneshot::channel());
-        if commands.send((Order::Drain, Some(drained))).is_ok() {
+        if commands.send((AdminRequest::Drain, Some(drained))).is_ok() {
             let _ = is_drained.await;
         }
         self.0.exited().await;

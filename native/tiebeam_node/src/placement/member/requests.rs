@@ -1,6 +1,6 @@
 //! Dispatches a participant's messages: admin requests to the reconciler, and the rest to slots.
 
-use tiebeam_core::placement::reconciler::{Event, Order};
+use tiebeam_core::placement::reconciler::{AdminRequest, Event};
 use tiebeam_wire::{Pid, Term};
 
 use super::{Caller, Driver};
@@ -21,9 +21,13 @@ impl<W: Work> Driver<W> {
         }
     }
 
-    pub(super) fn submit_admin_request(&mut self, request: Order, caller: Option<Caller>) -> Event {
+    pub(super) fn submit_admin_request(
+        &mut self,
+        request: AdminRequest,
+        caller: Option<Caller>,
+    ) -> Event {
         let is_final = matches!(caller, Some(Caller::Handle(_))) || self.task.ends_drained();
-        if request == Order::Drain && is_final {
+        if request == AdminRequest::Drain && is_final {
             self.is_drained = true;
             self.reconciler.end_when_drained();
         } else {
@@ -32,13 +36,15 @@ impl<W: Work> Driver<W> {
         }
         self.calls += 1;
         let call = self.calls;
-        let order = match request {
+        let request = match request {
             // The caller cannot know the node-local token.
-            Order::StepDown(_) if self.task.is_eventual() => Order::StepDown(self.registered),
+            AdminRequest::StepDown(_) if self.task.is_eventual() => {
+                AdminRequest::StepDown(self.registered)
+            }
             request => request,
         };
         self.callers.extend(caller.map(|caller| (call, caller)));
-        Event::Ordered { order, call }
+        Event::AdminRequest { request, call }
     }
 
     /// Handles a call `{ring_call, Slot, Key, Request}`, a cast `{ring_cast, Slot, Key, Request}`,
@@ -58,8 +64,8 @@ impl<W: Work> Driver<W> {
                     }
                     Some(Ok(request)) => {
                         let caller = match request {
-                            Order::Drain => Caller::Drain(from),
-                            Order::Pin(slot) => Caller::Pin(from, slot),
+                            AdminRequest::Drain => Caller::Drain(from),
+                            AdminRequest::Pin(slot) => Caller::Pin(from, slot),
                             _ => Caller::Process(from),
                         };
                         return Some(self.submit_admin_request(request, Some(caller)));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::placement::Participant;
-use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_wire::{Pid, Term};
 use tokio::time::timeout;
 
@@ -48,7 +48,7 @@ impl StandIn {
     }
 
     /// Applies an admin request to the next instance, and returns the reply.
-    pub(super) fn apply(&self, request: Order) -> Term {
+    pub(super) fn apply(&self, request: AdminRequest) -> Term {
         match request.apply_offline(&mut self.next.lock()) {
             Ok(()) => Term::atom("ok"),
             Err(refusal) => Term::tuple([Term::atom("error"), Term::atom(refusal.as_str())]),
@@ -57,7 +57,7 @@ impl StandIn {
 
     /// Keeps a pin that the running instance has accepted.
     pub(super) fn keep_pin(&self, slot: usize) {
-        Order::Pin(slot).change(&mut self.next.lock());
+        AdminRequest::Pin(slot).change(&mut self.next.lock());
     }
 
     /// Runs an instance in the stand-in's place. If it fails, the stand-in is listed before it exits.
@@ -149,7 +149,7 @@ impl StandIn {
                     continue;
                 };
                 // The caller may be gone.
-                let _ = from.reply_term(match Order::parse(&request) {
+                let _ = from.reply_term(match AdminRequest::parse(&request) {
                     Some(request) => self.apply(request),
                     None => tagged_error("bad_request", request),
                 });

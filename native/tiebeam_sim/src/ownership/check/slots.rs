@@ -40,7 +40,7 @@ impl World {
         action: &Action,
     ) {
         let event = match action {
-            Action::GiveBack { slot, .. } if runners.contains_key(slot) => {
+            Action::ReleaseClaim { slot, .. } if runners.contains_key(slot) => {
                 let details = format!("{manager:?} releases slot {slot} while it runs");
                 self.violate(Rule::Fencing, details);
                 return;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tiebeam_core::dynamic_supervisor::partition::{self, Effect, Reply};
-use tiebeam_core::placement::reconciler::{Action, Event, Reason, Reconciler, Refused, Seen};
+use tiebeam_core::placement::reconciler::{Action, Event, Reason, Reconciler, Refused, Snapshot};
 use tiebeam_core::placement::release::Mode;
 use tiebeam_core::raft::fsm::Kind;
 use tiebeam_core::raft::group::{self, ClaimEvent, ClaimStatus, RequestOptions, Retention};
@@ -79,7 +79,9 @@ impl Manager {
                 Some(runner) => world.send(*runner, message),
                 None => world.reply(self.pid, from, Outcome::Partition(Reply::NotOwner)),
             },
-            Message::Admin(call, order) => self.step(world, Event::Ordered { order, call }),
+            Message::Admin(call, request) => {
+                self.step(world, Event::AdminRequest { request, call })
+            }
             Message::Started(worker) => {
                 if let Some(slot) = self.slot_of(worker) {
                     self.step(world, Event::Started(slot));
@@ -90,7 +92,7 @@ impl Manager {
                 self.detached.remove(&runner);
                 if let Some(slot) = self.slot_of(runner) {
                     self.runners.remove(&slot);
-                    self.step(world, Event::Ended(slot));
+                    self.step(world, Event::Exited(slot));
                 }
             }
             Message::Imported => {
@@ -172,7 +174,7 @@ impl Manager {
             (ClaimRequest::Confirm, _) => Event::Changed,
             (ClaimRequest::Release { token }, _) => {
                 let done = result != Err(Refused::Unanswered);
-                Event::GivenBack { slot, token, done }
+                Event::ClaimReleased { slot, token, done }
             }
         };
         self.step(world, event);
@@ -208,12 +210,12 @@ impl Manager {
             Effect::HandOn => reconciler.hand_on(now, slot, actions),
             Effect::Decline => reconciler.decline(now, slot, actions),
             Effect::Movable => reconciler.movable(now, slot, actions),
-            _ => reconciler.step(now, Event::Ended(slot), actions),
+            _ => reconciler.step(now, Event::Exited(slot), actions),
         });
     }
 
     fn step(&mut self, world: &mut World, event: Event) {
-        if !matches!(event, Event::Woke | Event::Changed | Event::Seen(_)) {
+        if !matches!(event, Event::Woke | Event::Changed | Event::Snapshot(_)) {
             world.trace(format_args!("{:?} manager < {event:?}", self.pid));
         }
         match event {
@@ -242,12 +244,12 @@ impl Manager {
     }
 
     fn perform(&mut self, world: &mut World, action: Action) -> Option<Event> {
-        if action != Action::Look {
+        if action != Action::ReadView {
             world.trace(format_args!("{:?} manager > {action:?}", self.pid));
         }
         world.observe_action(self.pid, &self.runners, &action);
         match action {
-            Action::Look => return self.read_tables(world).map(Event::Seen),
+            Action::ReadView => return self.read_tables(world).map(Event::Snapshot),
             Action::Publish(participant) => {
                 let index = world.participants.len();
                 world.participants.push(participant);
@@ -258,7 +260,7 @@ impl Manager {
                 wait,
                 in_line,
             } => self.acquire(world, slot, wait, in_line),
-            Action::GiveBack { slot, token, wait } => self.release(world, slot, token, wait),
+            Action::ReleaseClaim { slot, token, wait } => self.release(world, slot, token, wait),
             Action::Start { slot, token } => {
                 let token = token.filter(|_| world.plan.is_strong());
                 let is_supervisor = world.plan.is_supervisor();
@@ -337,12 +339,12 @@ impl Manager {
             .insert(call, (slot, ClaimRequest::Release { token }));
     }
 
-    fn read_tables(&self, world: &World) -> Option<Seen> {
+    fn read_tables(&self, world: &World) -> Option<Snapshot> {
         let core = world.cluster.core(self.pid.node)?;
         let tables = &world.nodes[self.pid.node].tables;
         let holder = |slot| tables.holder(slot).map(|pid| crate::node(pid.node));
         let managers = tables.names.managers.iter();
-        let seen = Seen {
+        let snapshot = Snapshot {
             participants: managers
                 .map(|(node, index)| (node.clone(), world.participants[*index].clone()))
                 .collect(),
@@ -353,8 +355,8 @@ impl Manager {
             alike: true,
         };
         Some(match world.plan.is_strong() {
-            true => seen.without_idle_suspects(&Vec::from_iter(core.unreached().cloned())),
-            false => seen,
+            true => snapshot.without_idle_suspects(&Vec::from_iter(core.unreached().cloned())),
+            false => snapshot,
         })
     }
 }

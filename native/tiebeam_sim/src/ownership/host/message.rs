@@ -2,7 +2,7 @@
 
 use tiebeam_core::dynamic_supervisor::partition::{self, StoreReply, StoreRequest};
 use tiebeam_core::dynamic_supervisor::{Exit, ExitReason, replica};
-use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_core::placement::release::Mode;
 use tiebeam_core::raft::group::{self, ClaimEvent, RequestOptions, WitnessCall, WitnessReply};
 use tiebeam_core::{Answer, CallId, Duration, Event};
@@ -61,7 +61,7 @@ pub(crate) enum Message {
     },
 
     // To a manager.
-    Admin(u64, Order),
+    Admin(u64, AdminRequest),
     /// A worker is ready.
     Started(Pid),
     /// A partition's `HandOn`, `Decline`, `Movable` or `Detach`.

@@ -2,7 +2,7 @@
 //! anything, and it must end soon.
 
 use tiebeam_core::Duration;
-use tiebeam_core::placement::reconciler::Order;
+use tiebeam_core::placement::reconciler::AdminRequest;
 
 use crate::ownership::check::Tolerance;
 use crate::ownership::host::{Caller, Message, Operation, Pid, Status};
@@ -99,7 +99,7 @@ impl World {
         self.send(child, Message::Work(duration));
         let manager = self.nodes[child.node].manager.expect("the node runs");
         let call = self.next_id();
-        self.send(manager, Message::Admin(call, Order::Drain));
+        self.send(manager, Message::Admin(call, AdminRequest::Drain));
         self.run_for(duration)?;
         self.eventually(
             |world| match world.children().find(|it| it.pid.node == child.node) {

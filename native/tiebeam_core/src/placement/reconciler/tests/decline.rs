@@ -41,7 +41,7 @@ fn declined_slots_stay_and_view_settles() {
     assert_eq!(
         reconciler
             .settings
-            .view(reconciler.seen.as_ref().unwrap())
+            .view(reconciler.snapshot.as_ref().unwrap())
             .unsettled(),
         0
     );
@@ -53,7 +53,7 @@ fn declined_slots_stay_and_view_settles() {
 fn declined_slots_beyond_pin_limit_stay() {
     let mut driver = all_declined(MAX_PINS + 10);
     assert_eq!(
-        driver.admin_request(Order::Pin(MAX_PINS + 1)),
+        driver.admin_request(AdminRequest::Pin(MAX_PINS + 1)),
         [reply(Ok(()))]
     );
     assert_eq!(driver.reconciler.participant.pinned.len(), MAX_PINS);
@@ -77,7 +77,7 @@ fn operator_move_overrides_decline() {
 fn drain_overrides_later_decline() {
     let mut driver = Driver::with_slots(settings(2));
     let slot = driver.join(Participant::default())[0];
-    driver.admin_request(Order::Drain);
+    driver.admin_request(AdminRequest::Drain);
     assert_eq!(driver.decline(slot), [release(slot, Reason::Drain)]);
     assert!(!driver.reconciler.is_optional(slot));
 }

@@ -30,13 +30,16 @@ fn node_without_a_handoff_claims_only_once_no_other_has_one() {
             cordoned,
             ..keeper()
         };
-        driver.seen.participants.insert(node("b@h"), peer.clone());
+        driver
+            .snapshot
+            .participants
+            .insert(node("b@h"), peer.clone());
         assert_eq!(driver.wait(Duration::from_secs(60)), []);
         let reason = driver.reconciler.cordon_reason();
         assert_eq!(reason, Some(CordonReason::NoHandoff));
 
         peer.draining = true;
-        driver.seen.participants.insert(node("b@h"), peer);
+        driver.snapshot.participants.insert(node("b@h"), peer);
         driver.handle(Event::Changed);
         assert_eq!(claimed(&driver.wait(Duration::from_secs(1))).len(), 4);
     }

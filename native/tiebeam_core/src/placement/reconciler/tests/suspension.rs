@@ -30,11 +30,11 @@ fn rebalance_waits_for_resumption() {
 fn members_hidden_during_suspension_keep_slots() {
     let mut driver = Driver::with_slots(settings(1));
     driver.suspend(0, 1);
-    let participants = core::mem::take(&mut driver.seen.participants);
+    let participants = core::mem::take(&mut driver.snapshot.participants);
     assert_eq!(driver.wait(SECOND.times(10)), []);
     assert_eq!(driver.resume(0, 1), []);
     assert_eq!(driver.wait(Duration::from_millis(200)), []);
-    driver.seen.participants = participants;
+    driver.snapshot.participants = participants;
     assert_eq!(driver.wait(SECOND.times(10)), []);
 }
 
@@ -42,7 +42,7 @@ fn members_hidden_during_suspension_keep_slots() {
 fn suspended_runner_is_killed_only_after_a_loss_or_in_a_stop() {
     let draining = || {
         let mut driver = Driver::with_slots(settings(1));
-        driver.admin_request(Order::Drain);
+        driver.admin_request(AdminRequest::Drain);
         driver.suspend(0, 1);
         assert_eq!(driver.wait(SECOND.times(300)), []);
         driver
@@ -63,7 +63,7 @@ fn stop_without_a_quorum_does_not_await_the_claim() {
     let mut driver = Driver::with_slots(settings(1));
     driver.suspend(0, 1);
     driver.stop();
-    let actions = driver.handle(Event::Ended(0));
+    let actions = driver.handle(Event::Exited(0));
     assert_eq!(released_claims(&actions), [0]);
     assert_eq!(actions.last(), Some(&Action::End));
 
@@ -71,7 +71,7 @@ fn stop_without_a_quorum_does_not_await_the_claim() {
     let (slot, token, done) = (0, 1, false);
     for (seconds, repeated) in [(2, 1), (2, 1), (0, 0)] {
         driver.wait(SECOND.times(seconds));
-        let actions = driver.handle(Event::GivenBack { slot, token, done });
+        let actions = driver.handle(Event::ClaimReleased { slot, token, done });
         assert_eq!(released_claims(&actions).len(), repeated);
     }
 }
@@ -80,7 +80,7 @@ fn stop_without_a_quorum_does_not_await_the_claim() {
 fn failed_runner_resumes_with_new_token() {
     let mut driver = Driver::with_slots(settings(1));
     driver.suspend(0, 1);
-    assert_eq!(driver.handle(Event::Ended(0)), []);
+    assert_eq!(driver.handle(Event::Exited(0)), []);
     assert_eq!(driver.wait(SECOND.times(10)), []);
     assert_eq!(driver.resume(0, 9), [start(9)]);
 }
@@ -97,13 +97,13 @@ fn suspension_before_grant_delays_start() {
 #[test]
 fn pending_release_survives_token_change() {
     let mut driver = Driver::with_slots(settings(1));
-    driver.admin_request(Order::Drain);
+    driver.admin_request(AdminRequest::Drain);
     driver.suspend(0, 1);
-    driver.handle(Event::Ended(0));
+    driver.handle(Event::Exited(0));
     driver.resume(0, 9);
     let (slot, token, done) = (0, 1, true);
     assert_eq!(
-        driver.handle(Event::GivenBack { slot, token, done }),
+        driver.handle(Event::ClaimReleased { slot, token, done }),
         [reply(Ok(()))]
     );
 }
@@ -128,11 +128,11 @@ fn stall_extends_timeout_once_unless_lost() {
 #[test]
 fn drain_awaits_killed_runner_after_stall_in_shutdown() {
     let mut driver = Driver::with_slots(settings(1));
-    driver.admin_request(Order::Drain);
+    driver.admin_request(AdminRequest::Drain);
     driver.stop();
     driver.now = driver.now + SECOND.times(600);
     assert_eq!(driver.handle(Event::Woke), [kill(0, true)]);
-    assert_eq!(released_claims(&driver.handle(Event::Ended(0))), [0]);
+    assert_eq!(released_claims(&driver.handle(Event::Exited(0))), [0]);
     let end = [Action::Withdraw, reply(Ok(())), Action::End];
     assert_eq!(driver.wait(SECOND.times(2)), end);
 }
@@ -140,7 +140,7 @@ fn drain_awaits_killed_runner_after_stall_in_shutdown() {
 #[test]
 fn progress_does_not_delay_the_kill_after_a_loss() {
     let mut driver = Driver::with_slots(settings(1));
-    driver.admin_request(Order::Drain);
+    driver.admin_request(AdminRequest::Drain);
     driver.handle(Event::Lost { slot: 0, token: 1 });
     driver.call(|reconciler, now, _| reconciler.saving(now, 0));
     assert_eq!(driver.wait(Duration::from_millis(50)), [kill(0, true)]);

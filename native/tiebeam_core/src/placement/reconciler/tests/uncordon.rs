@@ -2,21 +2,21 @@
 
 use super::*;
 
-const UNCORDON: Order = Order::Cordon(false);
+const UNCORDON: AdminRequest = AdminRequest::Cordon(false);
 
 /// Drains a node, and returns the slots that it claims after these requests.
-fn claims_after_drain(during: &[Order], after: &[Order]) -> Vec<usize> {
+fn claims_after_drain(during: &[AdminRequest], after: &[AdminRequest]) -> Vec<usize> {
     let mut driver = Driver::with_slots(settings(1));
-    assert_eq!(released(&driver.admin_request(Order::Drain)), [0]);
-    for order in during {
-        driver.admin_request(order.clone());
+    assert_eq!(released(&driver.admin_request(AdminRequest::Drain)), [0]);
+    for request in during {
+        driver.admin_request(request.clone());
     }
-    driver.handle(Event::Ended(0));
+    driver.handle(Event::Exited(0));
     let (slot, token, done) = (0, 1, true);
-    let actions = driver.handle(Event::GivenBack { slot, token, done });
+    let actions = driver.handle(Event::ClaimReleased { slot, token, done });
     assert!(actions.contains(&reply(Ok(()))));
-    for order in after {
-        assert_eq!(driver.admin_request(order.clone()), [reply(Ok(()))]);
+    for request in after {
+        assert_eq!(driver.admin_request(request.clone()), [reply(Ok(()))]);
     }
     claimed(&driver.wait(Duration::from_secs(1)))
 }
@@ -26,8 +26,8 @@ fn last_request_wins() {
     assert_eq!(claims_after_drain(&[], &[UNCORDON]), [0]);
     assert_eq!(claims_after_drain(&[UNCORDON], &[]), [0]);
     assert!(claims_after_drain(&[], &[]).is_empty());
-    assert!(claims_after_drain(&[UNCORDON, Order::Drain], &[]).is_empty());
-    assert!(claims_after_drain(&[UNCORDON, Order::Cordon(true)], &[]).is_empty());
+    assert!(claims_after_drain(&[UNCORDON, AdminRequest::Drain], &[]).is_empty());
+    assert!(claims_after_drain(&[UNCORDON, AdminRequest::Cordon(true)], &[]).is_empty());
 }
 
 #[test]
@@ -37,12 +37,12 @@ fn exit_is_not_undone() {
         driver.reconciler.end_when_drained();
         match is_stop {
             true => driver.stop(),
-            false => driver.admin_request(Order::Drain),
+            false => driver.admin_request(AdminRequest::Drain),
         };
         driver.admin_request(UNCORDON);
-        driver.handle(Event::Ended(0));
+        driver.handle(Event::Exited(0));
         let (slot, token, done) = (0, 1, true);
-        let actions = driver.handle(Event::GivenBack { slot, token, done });
+        let actions = driver.handle(Event::ClaimReleased { slot, token, done });
         assert_eq!(actions.last(), Some(&Action::End));
         assert!(driver.reconciler.participant.draining);
     }
@@ -62,7 +62,7 @@ fn inherited_cordon_reclaims_slots_that_no_other_node_takes() {
     assert_eq!(slots, [0, 1]);
     for slot in slots {
         driver.grant(slot, 1);
-        driver.seen.holders[slot] = Some(node("a@h"));
+        driver.snapshot.holders[slot] = Some(node("a@h"));
     }
     driver.handle(Event::Changed);
     driver.wait(Duration::from_secs(1));
@@ -73,13 +73,13 @@ fn inherited_cordon_reclaims_slots_that_no_other_node_takes() {
 fn inherited_cordon_holds_beside_an_open_node() {
     let mut driver = restarted_with_cordon(settings(2));
     driver
-        .seen
+        .snapshot
         .participants
         .get_mut(&node("a@h"))
         .unwrap()
         .cordoned = true;
     driver
-        .seen
+        .snapshot
         .participants
         .insert(node("b@h"), Participant::default());
     assert!(claimed(&driver.wait(Duration::from_secs(1))).is_empty());
@@ -92,9 +92,9 @@ fn reclaimed(replicas: usize, most: usize, peers: &[usize]) -> usize {
         most,
         ..settings(replicas)
     });
-    let mut holders = driver.seen.holders.iter_mut();
+    let mut holders = driver.snapshot.holders.iter_mut();
     for (name, held) in ["b@h", "c@h"].into_iter().zip(peers) {
-        let participants = &mut driver.seen.participants;
+        let participants = &mut driver.snapshot.participants;
         participants.insert(node(name), Participant::default());
         for holder in holders.by_ref().take(*held) {
             *holder = Some(node(name));

@@ -21,7 +21,7 @@ impl Driver {
                 next.extend(released(&self.wait(MILLISECOND.times(100))));
             }
             for slot in active {
-                next.extend(released(&self.handle(Event::Ended(slot))));
+                next.extend(released(&self.handle(Event::Exited(slot))));
             }
             active = next;
         }
@@ -33,7 +33,7 @@ impl Driver {
 fn quick_releases_widen_the_window_and_slow_ones_do_not() {
     let rounds = |time| {
         let mut driver = Driver::with_slots(settings(SLOTS));
-        let first = released(&driver.admin_request(Order::Drain));
+        let first = released(&driver.admin_request(AdminRequest::Drain));
         driver.save_in_rounds(first, time)
     };
     assert_eq!(rounds(MILLISECOND.times(100)), [16, 32, 64, 88]);
@@ -68,7 +68,7 @@ fn moves_that_have_not_begun_end_with_their_reason() {
     let begun = driver.join(Participant::default());
     assert!(begun.len() < SLOTS / 2);
     driver.saving(&begun);
-    driver.seen.participants.remove(&node("b@h"));
+    driver.snapshot.participants.remove(&node("b@h"));
     driver.handle(Event::Changed);
     assert_eq!(released(&driver.wait(Duration::from_secs(60))), []);
 }
@@ -77,7 +77,7 @@ fn moves_that_have_not_begun_end_with_their_reason() {
 fn runner_that_fails_before_its_turn_is_not_restarted() {
     let mut driver = Driver::with_slots(settings(SLOTS));
     driver.stop();
-    let actions = driver.handle(Event::Ended(SLOTS - 1));
+    let actions = driver.handle(Event::Exited(SLOTS - 1));
     assert_eq!(
         (released_claims(&actions), actions.len()),
         (vec![SLOTS - 1], 1)
