@@ -33,7 +33,7 @@ use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
 use crate::node::process::Process;
 use crate::placement::gate::{Gate, Gated};
 use crate::placement::links;
-use crate::placement::member::TaskMember;
+use crate::placement::manager::TaskMember;
 use crate::placement::ring::{Ring, RingError};
 use crate::placement::settings::Operator;
 use crate::placement::task::TaskKind;

@@ -6,16 +6,16 @@
 
 // The modules named here are in `placement/`. `ring`, `pool` and `singleton` are the patterns, and
 // `../dynamic_supervisor/` builds on a ring. Each describes itself as a `task`, with `settings`,
-// and starts a `member`: the process that claims slots as the core's slot reconciler decides. Every
+// and starts a `manager`: the process that claims slots as the core's slot reconciler decides. Every
 // slot that it holds gets a `runner`, which acts only under its `lease`. That of a ring is
 // `ring/owner`. `callbacks` is that of the others: acquire, run, release.
 //
 // The path of a cast to a ring:
 //
-// 1. `ring/routing` hashes the key, and `ring` sends the cast to the member with its partition.
+// 1. `ring/routing` hashes the key, and `ring` sends the cast to the manager with its partition.
 //    While that has no owner, the cast waits in `outgoing`.
-// 2. There, `member/requests` makes it a `request`, and puts it into the partition's `queue`. While
-//    the partition moves, `member/handover` keeps it for the next owner.
+// 2. There, `manager/requests` makes it a `request`, and puts it into the partition's `queue`. While
+//    the partition moves, `manager/casts` keeps it for the next owner.
 // 3. `ring/dispatch` moves it to `ring/schedule`, behind its key's other requests.
 // 4. A worker takes it from there. `ring` decodes it and runs the handler. A panic on a poisoned
 //    lock goes to `ring/poison`.
@@ -30,7 +30,7 @@
 //
 // Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
 // holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that
-// differ, and `restart` restarts a failed member or a replica of a state machine.
+// differ, and `restart` restarts a failed manager or a replica of a state machine.
 // `crash_loops` finds the slots that keep failing, and `failing` publishes them and such children.
 
 mod call_span;
@@ -42,7 +42,7 @@ pub(crate) mod failover;
 pub(crate) mod gate;
 pub(crate) mod lease;
 pub(crate) mod links;
-pub(crate) mod member;
+pub(crate) mod manager;
 mod mismatch;
 mod outgoing;
 mod pool;
@@ -62,7 +62,7 @@ pub use crate::dynamic_supervisor::{
 pub use crate::state_machine::{
     MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle, MachineInfo, StateMachine,
 };
-pub use member::TaskMember;
+pub use manager::TaskMember;
 pub use pool::{ClusterPool, ClusterPoolMember, Route, RouteError};
 pub use ring::{DiscardError, Ring, RingError, RingHandler, RingMember};
 pub use runner::ReleaseReason;

@@ -58,7 +58,7 @@ pub(super) struct Driver {
     reports: VecDeque<Report>,
     /// Holds the reservation. Declared after `instances`, so that it outlives the children.
     claimant: Process,
-    /// Whether the participant knows that only the children that stay are left.
+    /// Whether the manager knows that only the children that stay are left.
     is_settled: bool,
     needs_peers: bool,
     has_exited: bool,
@@ -107,7 +107,7 @@ impl Driver {
         self.handle(Event::Timer, None);
         while !self.has_exited {
             while let Some(report) = self.reports.pop_front() {
-                // Without a participant, this future is about to be dropped.
+                // Without a manager, this future is about to be dropped.
                 let _ = self.slot.reports.send((self.slot.id, report)).await;
             }
             let since_origin = self

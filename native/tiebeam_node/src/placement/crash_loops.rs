@@ -17,7 +17,7 @@ use crate::term::name::Name;
 use crate::util::sync::Mutex;
 use crate::util::time::{core_duration, core_instant, std_duration};
 
-/// The slots that have failed recently. All instances of a participant share this, and its reports
+/// The slots that have failed recently. All instances of a manager share this, and its reports
 /// end when the last one has exited.
 pub(crate) struct CrashLoops {
     task: Arc<Task>,
@@ -107,7 +107,7 @@ impl CrashLoops {
         }
     }
 
-    /// Keeps the reports while the participant waits to restart.
+    /// Keeps the reports while the manager waits to restart.
     pub(crate) fn postpone(&self, delay: Duration) {
         let slots: Vec<u32> = self.slots.lock().keys().copied().collect();
         for slot in slots {

@@ -17,7 +17,7 @@ use tiebeam_wire::{Pid, Term};
 use tokio::task::JoinSet;
 
 use super::gate::{self, Kind, Target};
-use super::member::TaskMember;
+use super::manager::TaskMember;
 use super::outgoing::{Hop, Outgoing, Receivers};
 use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
 use super::task::{Task, TaskKind};

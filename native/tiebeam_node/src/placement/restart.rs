@@ -1,4 +1,4 @@
-//! Restarts a failed participant or state machine replica, as its supervisor does on the BEAM.
+//! Restarts a failed manager or state machine replica, as its supervisor does on the BEAM.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The interface between a participant and the runners of its slots.
+//! The interface between a manager and the runners of its slots.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -45,7 +45,7 @@ pub(crate) trait Work: Send + Sync + 'static {
         task: Arc<Task>,
     ) -> impl Future<Output = Result<(), Term>> + Send;
 
-    /// Runs in the participant's process for as long as that lives.
+    /// Runs in the manager's process for as long as that lives.
     fn background(&self) -> impl Future<Output = Infallible> + Send {
         std::future::pending()
     }
@@ -61,7 +61,7 @@ pub(crate) trait Work: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Called before the participant exits.
+    /// Called before the manager exits.
     fn stopped(&self) {}
 
     /// Called when this node starts or stops following the slot.

@@ -2,7 +2,7 @@
 //!
 //! The caller lists the state's keys, calls the owner with `{discard_state, Partition}`, and deletes
 //! the keys that have not changed. The owner's next attempt then finds no state. The CLI is no member
-//! of the cluster, so it calls any participant with `{discard, Id}`.
+//! of the cluster, so it calls any manager with `{discard, Id}`.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use crate::util::log::error;
 use crate::util::sync::Mutex;
 
 /// The partitions whose callbacks have found a lock poisoned. Like the handler, it outlasts a
-/// restart of the participant.
+/// restart of the manager.
 pub(super) struct Poisoned {
     cluster: ClusterHandle,
     ring: Name,

@@ -177,7 +177,7 @@ async fn extended_drain_holds_across_a_restart() {
             // On a slow machine, the restart can interrupt a request.
             testing::eventually("the drain", drain).await;
         }
-        // The killed instance and the stand-in may still be listed.
+        // The killed instance and the placeholder may still be listed.
         let rejoined = || {
             let [only] = <[_; 1]>::try_from(operator.participants()).ok()?;
             (only.pid != first && only.pid == *member.pid()).then_some(only)
@@ -272,15 +272,15 @@ async fn failed_participant_stays_visible_to_operators() {
     call(&pool, Route::Any).await;
     let known = [member.pid().clone(), pool.workers().remove(0)];
     node.send_exit(member.pid(), Term::atom("kill"));
-    let stand_in = loop {
+    let placeholder = loop {
         match with_deadline("a join", events.recv()).await.unwrap() {
             RegistryEvent::Joined { pid, .. } if !known.contains(&pid) => break pid,
             _ => {}
         }
     };
     // The next instance replaces it.
-    with_deadline("the restart", node.wait_for_exit(&stand_in)).await;
+    with_deadline("the restart", node.wait_for_exit(&placeholder)).await;
     call(&pool, Route::Any).await;
-    assert_ne!(*member.pid(), stand_in);
+    assert_ne!(*member.pid(), placeholder);
     node.stop().await;
 }

@@ -1,9 +1,9 @@
-//! Dispatches a participant's messages: admin requests to the reconciler, and the rest to slots.
+//! Dispatches a manager's messages: admin requests to the reconciler, and the rest to slots.
 
 use tiebeam_core::placement::reconciler::{AdminRequest, Event};
 use tiebeam_wire::{Pid, Term};
 
-use super::{Caller, Driver};
+use super::{Caller, Manager};
 use crate::node::process::{Process, ReplyTo, Signal};
 use crate::placement::eventual;
 use crate::placement::queue::Cast;
@@ -11,7 +11,7 @@ use crate::placement::request::{self, SlotRequest, not_owner, tagged_error};
 use crate::placement::ring::serve_discard;
 use crate::placement::runner::Work;
 
-impl<W: Work> Driver<W> {
+impl<W: Work> Manager<W> {
     /// Handles the mailbox's current contents, so that a release does not overtake earlier casts.
     pub(super) async fn receive_queued(&mut self, process: &mut Process, own: &Pid) {
         for _ in 0..process.entry().mailbox.len() {
@@ -32,7 +32,7 @@ impl<W: Work> Driver<W> {
             self.reconciler.end_when_drained();
         } else {
             // The reconciler may refuse a pin, so that is kept only with its reply.
-            self.stand_in.apply(request.clone());
+            self.placeholder.apply(request.clone());
         }
         self.calls += 1;
         let call = self.calls;
@@ -59,7 +59,7 @@ impl<W: Work> Driver<W> {
                 let (request, from) = call.into_parts();
                 match self.work.parse_admin_request(&request) {
                     Some(Ok(request)) if self.stopped && self.will_rejoin() => {
-                        let _ = from.reply_term(self.stand_in.apply(request));
+                        let _ = from.reply_term(self.placeholder.apply(request));
                         return None;
                     }
                     Some(Ok(request)) => {
@@ -82,7 +82,7 @@ impl<W: Work> Driver<W> {
                 }
             }
             Signal::Cast(message) => {
-                let request = self.handover.receive(message, &self.runners)?;
+                let request = self.casts.receive(message, &self.runners)?;
                 ("ring_cast", request, None)
             }
             _ => return None,
@@ -105,11 +105,11 @@ impl<W: Work> Driver<W> {
         };
         let Some(from) = from else {
             let cast = Cast::new(key, request);
-            self.handover.accept(slot, cast, &self.runners);
+            self.casts.accept(slot, cast, &self.runners);
             return None;
         };
         let runner = self.runners.get(slot as usize);
-        let Some(runner) = runner.filter(|_| !self.handover.is_fetching(slot)) else {
+        let Some(runner) = runner.filter(|_| !self.casts.is_fetching(slot)) else {
             let holder = self.task.holder(slot);
             let node = holder.map(|holder| Term::from(holder.pid.node));
             return Some((from, not_owner(node)));

@@ -1,8 +1,8 @@
-defmodule Tiebeam.Placement.Manager.StandIn do
+defmodule Tiebeam.Placement.Manager.UpgradeProxy do
   @moduledoc false
   # Takes the place of a server in a hot upgrade while the server's lease is unconfirmed.
   # `:release_handler` ends an upgrade by resuming each server, which may have a successor by then.
-  # The stand-in turns its suspension into one more hold (`Tiebeam.Descendants.Suspender`), so the
+  # The proxy turns its suspension into one more hold (`Tiebeam.Descendants.Suspender`), so the
   # server runs again only when both the upgrade and the lease allow it.
 
   import Tiebeam.OTP, only: :macros
@@ -16,7 +16,7 @@ defmodule Tiebeam.Placement.Manager.StandIn do
   @enforce_keys [:server, :upgrader]
   defstruct @enforce_keys ++ [:waiting, holding?: false]
 
-  @doc "Starts a stand-in for the upgrade that the process `upgrader` performs."
+  @doc "Starts a proxy for the upgrade that the process `upgrader` performs."
   @spec start(server :: pid, upgrader :: pid) :: pid
   def start(server, upgrader) do
     spawn(fn ->

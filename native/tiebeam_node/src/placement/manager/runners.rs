@@ -1,4 +1,4 @@
-//! A participant's handles to its runners.
+//! A manager's handles to its runners.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

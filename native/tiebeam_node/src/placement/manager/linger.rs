@@ -1,4 +1,4 @@
-//! Receives the calls that reach a participant after it has released its slots.
+//! Receives the calls that reach a manager after it has released its slots.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Starts a participant, and gives the application a handle to it.
+//! Starts a manager, and gives the application a handle to it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use tiebeam_wire::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use super::stand_in::{StandIn, running_participant};
-use super::{Command, Driver};
+use super::placeholder::{Placeholder, running_manager};
+use super::{Command, Manager};
 use crate::cluster::raft::LeadershipError;
 use crate::node::process::Process;
 use crate::placement::crash_loops::CrashLoops;
@@ -20,7 +20,7 @@ use crate::placement::task::Task;
 use crate::util::deferred_log;
 
 impl Task {
-    /// Starts this node's participant. `work` is called again for each restart.
+    /// Starts this node's manager. `work` is called again for each restart.
     pub(crate) fn start<W: Work>(
         &self,
         work: impl Fn(&Self) -> W + Send + 'static,
@@ -32,21 +32,21 @@ impl Task {
             return Err(LeadershipError::NoGroup);
         }
         let task = Arc::new(self.clone());
-        let stand_in = StandIn::new(Arc::clone(&task));
-        let spec = Spec {
+        let placeholder = Placeholder::new(Arc::clone(&task));
+        let child = ManagerChild {
             crash_loops: CrashLoops::new(Arc::clone(&task)),
             task,
             work,
-            stand_in,
+            placeholder,
         };
-        Supervised::start(&self.cluster, self.label(), self.rejoins, spec).map(TaskMember)
+        Supervised::start(&self.cluster, self.label(), self.rejoins, child).map(TaskMember)
     }
 }
 
-struct Spec<F> {
+struct ManagerChild<F> {
     task: Arc<Task>,
     work: F,
-    stand_in: StandIn,
+    placeholder: Placeholder,
     crash_loops: Arc<CrashLoops>,
 }
 
@@ -56,14 +56,14 @@ struct Channel {
     is_moving: watch::Receiver<bool>,
 }
 
-impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
+impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for ManagerChild<F> {
     type Channel = Channel;
 
     fn spawn(&self) -> Result<Process, LeadershipError> {
         let (task, node) = (&self.task, self.task.node());
         if !task.is_singleton() || task.is_eventual() {
             task.group().check().map_err(LeadershipError::Name)?;
-            if let Some(pid) = running_participant(task) {
+            if let Some(pid) = running_manager(task) {
                 return Err(LeadershipError::AlreadyStarted { pid });
             }
         }
@@ -72,20 +72,20 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
 
     fn run(&self, process: Process) -> Result<Channel, LeadershipError> {
         let work = (self.work)(&self.task);
-        let driver = Driver::new(
+        let manager = Manager::new(
             Arc::clone(&self.task),
             work,
-            self.stand_in.clone(),
+            self.placeholder.clone(),
             Arc::clone(&self.crash_loops),
             process.pid(),
         )?;
-        let is_moving = driver.moving.subscribe();
+        let is_moving = manager.moving.subscribe();
         let (commands, receiver) = mpsc::unbounded_channel();
-        let stand_in = self.stand_in.clone();
-        // A stalled log must not keep the participant from stopping its work.
+        let placeholder = self.placeholder.clone();
+        // A stalled log must not keep the manager from stopping its work.
         let run = |process| {
-            let instance = Box::pin(driver.run(process, receiver));
-            deferred_log::scope(Box::pin(stand_in.around(instance)))
+            let instance = Box::pin(manager.run(process, receiver));
+            deferred_log::scope(Box::pin(placeholder.around(instance)))
         };
         self.task.node().run(process, run);
         Ok(Channel {
@@ -96,9 +96,9 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for Spec<F> {
 
     fn back_off(&self, delay: Duration) -> impl Future<Output = ()> + Send {
         self.crash_loops.postpone(delay);
-        let stand_in = self.stand_in.clone();
+        let placeholder = self.placeholder.clone();
         async move {
-            let _ = tokio::join!(timeout(delay, stand_in.run()), sleep(delay));
+            let _ = tokio::join!(timeout(delay, placeholder.run()), sleep(delay));
         }
     }
 }
@@ -127,7 +127,7 @@ impl TaskMember {
     /// Triggers a rebalance of this node's partitions or workers, without waiting for membership to
     /// settle.
     pub fn rebalance(&self) {
-        // A send error means that the participant has exited.
+        // A send error means that the manager has exited.
         let _ = self
             .0
             .channel()

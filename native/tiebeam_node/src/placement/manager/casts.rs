@@ -31,7 +31,7 @@ struct Fetch {
     began: Instant,
 }
 
-pub(super) struct Handover {
+pub(super) struct Casts {
     task: Arc<Task>,
     own: Pid,
     dropped: Arc<DroppedCasts>,
@@ -64,7 +64,7 @@ fn age(since: Instant) -> tiebeam_core::Duration {
     core_duration(since.elapsed())
 }
 
-impl Handover {
+impl Casts {
     pub(super) fn new(task: Arc<Task>, own: Pid, dropped: Arc<DroppedCasts>) -> Self {
         Self {
             task,
@@ -192,7 +192,7 @@ impl Handover {
         std::iter::from_fn(|| self.pop(slot)).collect()
     }
 
-    /// Handles a cast from another participant. Returns any other.
+    /// Handles a cast from another manager. Returns any other.
     pub(super) fn receive(&mut self, mut message: Term, runners: &Runners) -> Option<Term> {
         // A large batch is deferred as a whole, unlike the envelope of a single cast.
         if message.is_deferred() {
@@ -234,7 +234,7 @@ impl Handover {
 
     // ---- the next owner
 
-    /// Returns the participants that can be expected to reply.
+    /// Returns the managers that can be expected to reply.
     fn peers(&self) -> Vec<Pid> {
         let node = self.task.node();
         let suspects = suspects(&self.task.cluster.members());
@@ -367,7 +367,7 @@ impl Handover {
 
     // ---- stopping
 
-    /// Records what this participant has published.
+    /// Records what this manager has published.
     pub(super) fn set_draining(&mut self, is_draining: bool) {
         let since = self.draining_since.unwrap_or_else(Instant::now);
         self.draining_since = is_draining.then_some(since);
@@ -387,7 +387,7 @@ impl Handover {
         self.expects_casts = true;
     }
 
-    /// Decides what a participant does that has released all slots.
+    /// Decides what a manager does that has released all slots.
     pub(super) fn exit(&mut self, plan: StopPlan) -> Exit {
         let can_reclaim = self.fetches.is_empty() && self.task.cluster.leader().current().is_some();
         let leftover = if can_reclaim && self.ownerless().next().is_some() {
@@ -449,8 +449,8 @@ impl Handover {
     }
 }
 
-impl Drop for Handover {
-    /// A participant that is killed still has casts.
+impl Drop for Casts {
+    /// A manager that is killed still has casts.
     fn drop(&mut self) {
         let counts = self.held.values();
         let count = counts.map(|held| held.fetched.len() + held.own.len()).sum();

@@ -1,4 +1,4 @@
-//! Represents a participant that waits to restart, so that admin requests still reach its node.
+//! Represents a manager that waits to restart, so that admin requests still reach its node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use crate::placement::settings::AdminRequestTerm;
 use crate::placement::task::Task;
 use crate::util::sync::Mutex;
 
-/// The metadata key that distinguishes a stand-in from a participant.
+/// The metadata key that distinguishes a placeholder from a manager.
 const RESTARTING: &str = "restarting";
 
 /// How long a stalled cluster server may delay the exit of a failed instance.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Keeps the properties with which the participant's next instance starts.
+/// Keeps the properties with which the manager's next instance starts.
 #[derive(Clone)]
-pub(super) struct StandIn {
+pub(super) struct Placeholder {
     task: Arc<Task>,
     next: Arc<Mutex<Participant>>,
     /// It is listed from before one instance exits until the next is listed, because an operator
-    /// who drains a whole node would miss a participant that is absent for a moment.
+    /// who drains a whole node would miss a manager that is absent for a moment.
     process: Arc<tokio::sync::Mutex<Option<Process>>>,
 }
 
-impl StandIn {
+impl Placeholder {
     pub(super) fn new(task: Arc<Task>) -> Self {
         let next = Arc::new(Mutex::new(task.participant.clone()));
         let process = Arc::default();
@@ -60,7 +60,7 @@ impl StandIn {
         AdminRequest::Pin(slot).change(&mut self.next.lock());
     }
 
-    /// Runs an instance in the stand-in's place. If it fails, the stand-in is listed before it exits.
+    /// Runs an instance in the placeholder's place. If it fails, the placeholder is listed before it exits.
     pub(super) async fn around(
         self,
         mut instance: impl Future<Output = Result<(), Term>> + Unpin,
@@ -76,7 +76,7 @@ impl StandIn {
         result
     }
 
-    /// Lists the stand-in, whose requests wait for [`Self::run`].
+    /// Lists the placeholder, whose requests wait for [`Self::run`].
     async fn enter(&self) -> Option<()> {
         let mut process = self.process.lock().await;
         if process.is_none() && !self.task.is_singleton() {
@@ -92,7 +92,7 @@ impl StandIn {
         let mut process = self.process.lock().await.take()?;
         let mut updates = self.task.updates();
         let instance = loop {
-            match running_participant(&self.task) {
+            match running_manager(&self.task) {
                 Some(instance) => break instance,
                 None => updates.changed().await,
             }
@@ -125,7 +125,7 @@ impl StandIn {
     }
 
     /// Answers admin requests as a draining participant, which gets no slots. Returns if the
-    /// application starts a participant itself, or the node stops.
+    /// application starts a manager itself, or the node stops.
     pub(super) async fn run(self) -> Option<()> {
         self.enter().await?;
         let task = &self.task;
@@ -133,7 +133,7 @@ impl StandIn {
         let process = listed.as_mut()?;
         let mut updates = task.updates();
         let mut published = None;
-        while running_participant(task).is_none() {
+        while running_manager(task).is_none() {
             let next = self.participant();
             if published.as_ref() != Some(&next) {
                 self.publish(process.pid().clone(), published.insert(next))
@@ -160,16 +160,16 @@ impl StandIn {
     }
 }
 
-/// Returns this node's participant, unless it is a stand-in.
-pub(super) fn running_participant(task: &Task) -> Option<Pid> {
-    let is_stand_in = |meta: Term| {
+/// Returns this node's manager, unless it is a placeholder.
+pub(super) fn running_manager(task: &Task) -> Option<Pid> {
+    let is_placeholder = |meta: Term| {
         meta.as_map()
             .is_some_and(|it| it.get_atom(RESTARTING).is_some())
     };
     let members = task.cluster.groups().local_members(task.group());
     members
         .into_iter()
-        .filter(|member| !member.meta_term().is_ok_and(is_stand_in))
+        .filter(|member| !member.meta_term().is_ok_and(is_placeholder))
         .map(|member| member.pid)
         .find(|pid| task.node().is_process_alive(pid))
 }

@@ -1,13 +1,13 @@
 //! The per-node process of a ring, pool or singleton. It executes the actions of the slot
 //! reconciler ([`Reconciler`]) and forwards requests to the slots.
 
+mod casts;
 mod handle;
-mod handover;
 mod linger;
+mod placeholder;
 mod releases;
 mod requests;
 mod runners;
-mod stand_in;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,13 +38,13 @@ use crate::util::deferred_log;
 use crate::util::log::{debug, warn};
 use crate::util::panic::caught;
 use crate::util::time::std_duration;
-use handover::Handover;
+use casts::Casts;
+use placeholder::Placeholder;
 use runners::Runners;
-use stand_in::StandIn;
 
 pub use handle::TaskMember;
 
-/// How long a participant whose lease has ended waits for the cluster server: a small part of the
+/// How long a manager whose lease has ended waits for the cluster server: a small part of the
 /// time that it has to stop its work.
 const MIN_PUBLISH_TIMEOUT: Duration = Duration::from_millis(25);
 
@@ -71,14 +71,14 @@ enum JobResult {
     Unfollowed,
 }
 
-struct Driver<W: Work> {
+struct Manager<W: Work> {
     task: Arc<Task>,
     reconciler: Reconciler,
     /// Time origin of the slot reconciler.
     origin: Instant,
     work: Arc<W>,
     runners: Runners,
-    handover: Handover,
+    casts: Casts,
     /// Claim requests and runners. They are cancelled before the claimant exits.
     jobs: Jobs<JobResult>,
     /// The process that owns the claims and is notified of their loss.
@@ -93,7 +93,7 @@ struct Driver<W: Work> {
     calls: u64,
     /// Operators whose drain waits only for the detached runners.
     drains: Vec<ReplyTo>,
-    stand_in: StandIn,
+    placeholder: Placeholder,
     mismatches: Mismatches,
     /// Number of registration attempts for an eventual singleton. The reconciler uses it as the
     /// token.
@@ -106,7 +106,7 @@ struct Driver<W: Work> {
     last_exited: u32,
     /// This process's exit reason.
     failed: Option<Term>,
-    /// Whether the application has drained the participant, which then must not rejoin.
+    /// Whether the application has drained the manager, which then must not rejoin.
     is_drained: bool,
     stopped: bool,
     /// The node leaves the cluster only after this is dropped.
@@ -114,8 +114,8 @@ struct Driver<W: Work> {
     moving: watch::Sender<bool>,
 }
 
-impl<W: Work> Drop for Driver<W> {
-    /// A participant that is killed still has slots.
+impl<W: Work> Drop for Manager<W> {
+    /// A manager that is killed still has slots.
     fn drop(&mut self) {
         for slot in self.runners.clear() {
             self.work.closed(slot as u32);
@@ -123,17 +123,18 @@ impl<W: Work> Drop for Driver<W> {
     }
 }
 
-impl<W: Work> Driver<W> {
+impl<W: Work> Manager<W> {
     fn new(
         task: Arc<Task>,
         work: W,
-        stand_in: StandIn,
+        placeholder: Placeholder,
         crash_loops: Arc<CrashLoops>,
         pid: &Pid,
     ) -> Result<Self, LeadershipError> {
         let node = task.node();
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
-        let mut reconciler = Reconciler::new(task.reconciler_settings(own, stand_in.participant()));
+        let mut reconciler =
+            Reconciler::new(task.reconciler_settings(own, placeholder.participant()));
         if task.is_supervisor() {
             reconciler = reconciler.supervising();
         }
@@ -151,14 +152,14 @@ impl<W: Work> Driver<W> {
             jobs: node.runtime().jobs(),
             claimant: node.spawn_anonymous()?,
             runners,
-            handover: Handover::new(Arc::clone(&task), pid.clone(), dropped),
+            casts: Casts::new(Arc::clone(&task), pid.clone(), dropped),
             postponed: BTreeMap::new(),
             stop_began: None,
             final_actions: Vec::new(),
             callers: BTreeMap::new(),
             calls: 0,
             drains: Vec::new(),
-            stand_in,
+            placeholder,
             mismatches: Mismatches::default(),
             registered: 0,
             followed: None,
@@ -200,7 +201,7 @@ impl<W: Work> Driver<W> {
         while !self.stopped {
             let deadline = self.reconciler.deadline();
             let due = deadline.map(|at| self.origin + Duration::from_micros(at.as_micros()));
-            let needs_polls = self.handover.needs_polls() || !self.postponed.is_empty();
+            let needs_polls = self.casts.needs_polls() || !self.postponed.is_empty();
             let event = tokio::select! {
                 biased;
                 signal = self.claimant.recv() => match signal {
@@ -248,9 +249,9 @@ impl<W: Work> Driver<W> {
                     self.runner_reported(id, report, &own).await;
                     None
                 }
-                () = sleep_until(self.handover.next_poll()), if needs_polls => {
+                () = sleep_until(self.casts.next_poll()), if needs_polls => {
                     self.receive_queued(&mut process, &own).await;
-                    self.handover.poll(&self.runners);
+                    self.casts.poll(&self.runners);
                     self.release_postponed();
                     None
                 }
@@ -279,14 +280,14 @@ impl<W: Work> Driver<W> {
                 self.await_late_requests(&mut process, &own).await;
             }
         }
-        self.handover.close();
+        self.casts.close();
         self.runners.dropped_casts.flush();
         deferred_log::flush().await;
         let failed = self.failed.take().filter(|_| !self.is_drained);
         failed.map_or(Ok(()), Err)
     }
 
-    /// Whether the participant has failed, and another instance will follow.
+    /// Whether the manager has failed, and another instance will follow.
     fn will_rejoin(&self) -> bool {
         self.failed.is_some() && !self.is_drained && !self.task.ends_drained()
     }
@@ -368,7 +369,7 @@ impl<W: Work> Driver<W> {
                 }
                 let meta = Term::from(meta);
                 let is_published = self.publish(own, &meta).await;
-                self.handover.set_draining(participant.draining);
+                self.casts.set_draining(participant.draining);
                 return Some(Event::Published(is_published));
             }
             Action::Claim {
@@ -417,7 +418,7 @@ impl<W: Work> Driver<W> {
                         self.drains.push(caller);
                     }
                     Some(Caller::Pin(caller, slot)) if result.is_ok() => {
-                        self.stand_in.keep_pin(slot);
+                        self.placeholder.keep_pin(slot);
                         let _ = caller.reply_term(Term::atom("ok"));
                     }
                     Some(
@@ -491,7 +492,7 @@ impl<W: Work> Driver<W> {
             // Application code must not delay the exit forever.
             let _ = timeout(self.task.release_timeout, unfollowed).await;
         }
-        // Operators must find this node until the stand-in takes over.
+        // Operators must find this node until the placeholder takes over.
         if self.will_rejoin() {
             return;
         }
@@ -503,7 +504,7 @@ impl<W: Work> Driver<W> {
     // ---- claims and runners
 
     fn claim(&mut self, slot: usize, (wait, queued): (Duration, bool), own: Pid) {
-        self.handover.claiming(slot as u32);
+        self.casts.claiming(slot as u32);
         if self.task.is_eventual() {
             self.registered += 1;
             let (task, token) = (self.task.clone(), self.registered);
@@ -566,7 +567,7 @@ impl<W: Work> Driver<W> {
         let limits = self.task.node().router().limits();
         let slot = self.runners.add(slot, Lease::new(session, token), limits);
         let id = slot.id;
-        self.handover.feed(slot.number(), &self.runners);
+        self.casts.feed(slot.number(), &self.runners);
         let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.task)));
         self.jobs
             .spawn(async move { JobResult::Exited(id, caught(runner).await.flatten()) });
@@ -598,7 +599,7 @@ impl<W: Work> Driver<W> {
         match done {
             JobResult::Event(event) => {
                 if let Event::Granted { slot, .. } = event {
-                    self.handover.granted(slot as u32, &self.runners);
+                    self.casts.granted(slot as u32, &self.runners);
                 }
                 Some(event)
             }
@@ -628,7 +629,7 @@ impl<W: Work> Driver<W> {
                     return Some(Event::Woke);
                 };
                 self.postponed.remove(&slot);
-                self.handover.exited(slot as u32, runner);
+                self.casts.exited(slot as u32, runner);
                 Some(Event::Exited(slot))
             }
             JobResult::Unfollowed => None,

@@ -1,4 +1,4 @@
-//! Releases a participant's runners, and decides when it may exit.
+//! Releases a manager's runners, and decides when it may exit.
 
 use tiebeam_core::placement::casts::Exit;
 use tiebeam_core::placement::reconciler::{Action, Reason};
@@ -6,13 +6,13 @@ use tiebeam_core::shutdown::StopPlan;
 use tiebeam_wire::Pid;
 use tokio::time::Instant;
 
-use super::Driver;
+use super::Manager;
 use super::linger::linger;
 use crate::node::process::{Process, Signal};
 use crate::placement::runner::{ReleaseReason, RunnerControl, Work};
 use crate::placement::task::TaskKind;
 
-impl<W: Work> Driver<W> {
+impl<W: Work> Manager<W> {
     fn stop_began(&mut self) -> Instant {
         *self.stop_began.get_or_insert_with(Instant::now)
     }
@@ -22,7 +22,7 @@ impl<W: Work> Driver<W> {
         self.task.stop_plan(began)
     }
 
-    /// Stops this participant, alone or with its node.
+    /// Stops this manager, alone or with its node.
     pub(super) async fn stop(&mut self, own: &Pid) {
         let plan = self.stop_plan();
         self.reconcile(own, |reconciler, now, actions| {
@@ -52,7 +52,7 @@ impl<W: Work> Driver<W> {
     }
 
     fn signal(&mut self, slot: usize, signal: RunnerControl) {
-        if signal.release == Some(ReleaseReason::Drain) && self.handover.awaits_casts(slot as u32) {
+        if signal.release == Some(ReleaseReason::Drain) && self.casts.awaits_casts(slot as u32) {
             self.postponed.insert(slot, signal);
         } else if let Some(runner) = self.runners.get(slot) {
             runner.release(signal);
@@ -66,12 +66,12 @@ impl<W: Work> Driver<W> {
     }
 
     pub(super) fn prepare_exit(&mut self) {
-        // A participant that gives up must not wait for work that has stayed behind.
+        // A manager that gives up must not wait for work that has stayed behind.
         let began = self.stop_began();
         self.runners.release_detached(Some(began));
         // Senders will see the grant of a pending claim.
         if self.task.kind == TaskKind::Ring && self.reconciler.is_moving() {
-            self.handover.expect_casts();
+            self.casts.expect_casts();
         }
     }
 
@@ -85,7 +85,7 @@ impl<W: Work> Driver<W> {
             self.receive(Signal::Cast(cast));
         }
         let plan = self.stop_plan();
-        match self.handover.exit(plan) {
+        match self.casts.exit(plan) {
             Exit::Wait => {}
             Exit::Leave => {
                 for action in std::mem::take(&mut self.final_actions) {
@@ -95,7 +95,7 @@ impl<W: Work> Driver<W> {
             Exit::Reclaim => {
                 // The reconciler emits its last actions again.
                 (self.final_actions).retain(|action| matches!(action, Action::Answer { .. }));
-                let slots = self.handover.reclaim();
+                let slots = self.casts.reclaim();
                 self.reconcile(own, |reconciler, now, actions| {
                     for slot in slots {
                         reconciler.reclaim(now, slot as usize, actions);
