@@ -1,7 +1,7 @@
 defmodule Tiebeam.Placement.Absence do
   @moduledoc false
   # Tells work that no node has started, which is usually a misspelt name, from an outage.
-  # `Task::is_never_started` in Rust has the same rule.
+  # `Spec::is_never_started` in Rust has the same rule.
 
   alias Tiebeam.Placement.Manager
   alias Tiebeam.Table

@@ -36,7 +36,7 @@ use crate::placement::links;
 use crate::placement::manager::TaskMember;
 use crate::placement::ring::{Ring, RingError};
 use crate::placement::settings::Operator;
-use crate::placement::task::TaskKind;
+use crate::placement::spec::SpecKind;
 use crate::term::message::{DecodeError, FromTerm};
 use crate::term::name::Name;
 use crate::term::typed;
@@ -217,11 +217,11 @@ impl ClusterHandle {
     pub fn dynamic_supervisor(&self, name: impl Into<Name>) -> DynamicSupervisor {
         let name = name.into();
         let mut ring = self.ring(&name, PARTITIONS);
-        ring.task.kind = TaskKind::Supervisor;
-        ring.task.release_timeout = DEFAULT_RELEASE_TIMEOUT;
+        ring.spec.kind = SpecKind::Supervisor;
+        ring.spec.release_timeout = DEFAULT_RELEASE_TIMEOUT;
         DynamicSupervisor {
             settings: Settings {
-                task: ring.task.clone(),
+                ring_spec: ring.spec.clone(),
                 name,
                 factories: BTreeMap::new(),
                 handoff: BTreeSet::new(),
@@ -361,8 +361,8 @@ impl DynamicSupervisor {
     /// [`Ring::placement`].
     pub fn ring(mut self, set: impl FnOnce(Ring) -> Ring) -> Self {
         self.ring = set(self.ring);
-        self.ring.task.kind = TaskKind::Supervisor;
-        self.settings.task = self.ring.task.clone();
+        self.ring.spec.kind = SpecKind::Supervisor;
+        self.settings.ring_spec = self.ring.spec.clone();
         self
     }
 
@@ -392,11 +392,11 @@ impl DynamicSupervisor {
         links::export(self.settings.node());
         let me = NodeName::parse(self.settings.node().name().as_str());
         let (settings, me) = (self.settings.clone(), me.map_err(LeadershipError::Node)?);
-        let mut task = self.ring.task.clone();
-        task.retains_claims = true;
-        task.meta.push((RESERVATIONS, Term::atom("true")));
-        task.meta.push((KEEPS_STATES, Term::atom("true")));
-        task.start(move |_| Partitions::new(settings.clone(), me.clone()))
+        let mut ring_spec = self.ring.spec.clone();
+        ring_spec.retains_claims = true;
+        ring_spec.meta.push((RESERVATIONS, Term::atom("true")));
+        ring_spec.meta.push((KEEPS_STATES, Term::atom("true")));
+        ring_spec.start(move |_| Partitions::new(settings.clone(), me.clone()))
     }
 
     /// Starts a child on the node that owns its id, and returns its pid once

@@ -5,17 +5,17 @@
 //! like Rust nodes.
 
 // The modules named here are in `placement/`. `ring`, `pool` and `singleton` are the patterns, and
-// `../dynamic_supervisor/` builds on a ring. Each describes itself as a `task`, with `settings`,
-// and starts a `manager`: the process that claims slots as the core's slot reconciler decides. Every
-// slot that it holds gets a `runner`, which acts only under its `lease`. That of a ring is
+// `../dynamic_supervisor/` builds on a ring. Each describes itself in a `spec`, with `settings`,
+// and starts a `manager`: the process that claims slots as the core's slot reconciler decides.
+// Every slot that it holds gets a `runner`, which acts only under its `lease`. That of a ring is
 // `ring/owner`. `callbacks` is that of the others: acquire, run, release.
 //
 // The path of a cast to a ring:
 //
 // 1. `ring/routing` hashes the key, and `ring` sends the cast to the manager with its partition.
 //    While that has no owner, the cast waits in `outgoing`.
-// 2. There, `manager/requests` makes it a `request`, and puts it into the partition's `queue`. While
-//    the partition moves, `manager/casts` keeps it for the next owner.
+// 2. There, `manager/requests` makes it a `request`, and puts it into the partition's `queue`.
+//    While the partition moves, `manager/casts` keeps it for the next owner.
 // 3. `ring/dispatch` moves it to `ring/schedule`, behind its key's other requests.
 // 4. A worker takes it from there. `ring` decodes it and runs the handler. A panic on a poisoned
 //    lock goes to `ring/poison`.
@@ -54,7 +54,7 @@ pub(crate) mod ring;
 pub(crate) mod runner;
 pub(crate) mod settings;
 mod singleton;
-pub(crate) mod task;
+pub(crate) mod spec;
 
 pub use crate::dynamic_supervisor::{
     ClusterChild, ClusterChildError, DynamicSupervisor, FailingChild,
@@ -68,5 +68,5 @@ pub use ring::{DiscardError, Ring, RingError, RingHandler, RingMember};
 pub use runner::ReleaseReason;
 pub use settings::{Operator, OperatorError, Participation, Placement, Rebalance};
 pub use singleton::{PassiveReason, Singleton, SingletonError, SingletonHolder, Standby};
-pub use task::SlotHolder;
+pub use spec::SlotHolder;
 pub use tiebeam_core::placement::Participant;

@@ -101,12 +101,12 @@ impl DynamicSupervisor {
         timeout: Duration,
     ) -> Result<Term, ClusterChildError> {
         id.check().map_err(RingError::Name)?;
-        let (task, deadline) = (&self.settings.task, deadline_in(timeout));
+        let (ring_spec, deadline) = (&self.settings.ring_spec, deadline_in(timeout));
         let find = || self.find(&id, deadline);
         let has_successor = |child: &Pid| self.has_successor(&id, child);
-        let reply = gate::send(task, request, timeout, find, has_successor).await?;
-        reply.ok_or_else(|| match task.is_never_started() {
-            true => RingError::NeverStarted(task.name.clone()).into(),
+        let reply = gate::send(ring_spec, request, timeout, find, has_successor).await?;
+        reply.ok_or_else(|| match ring_spec.is_never_started() {
+            true => RingError::NeverStarted(ring_spec.name.clone()).into(),
             false => ClusterChildError::Unavailable,
         })
     }
@@ -126,7 +126,7 @@ impl DynamicSupervisor {
         if let Some(target) = self.registered(id)
             && (target.pid.node == *node.name()
                 || (node.router().connection(&target.pid.node).is_some()
-                    && (failover::is_alive(&self.settings.task.cluster, &target.pid)
+                    && (failover::is_alive(&self.settings.ring_spec.cluster, &target.pid)
                         || !self.has_successor(id, &target.pid))))
         {
             return Ok(Some(target));

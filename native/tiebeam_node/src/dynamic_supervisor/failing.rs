@@ -35,7 +35,12 @@ impl DynamicSupervisor {
             }),
             _ => None,
         };
-        let registry = self.settings.task.cluster.registry().scope(FAILING_SCOPE);
+        let registry = self
+            .settings
+            .ring_spec
+            .cluster
+            .registry()
+            .scope(FAILING_SCOPE);
         registry.entries().filter_map(parse).collect()
     }
 }

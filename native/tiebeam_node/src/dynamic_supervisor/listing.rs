@@ -8,7 +8,7 @@ use tiebeam_wire::{Pid, Term};
 use super::child::Child;
 use super::{DynamicSupervisor, prefix};
 use crate::cluster::raft::LeadershipError;
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 use crate::util::log::warn;
 
@@ -38,16 +38,18 @@ impl DynamicSupervisor {
 
     /// Returns the replicas of an eventual supervisor, unless a strong one has its name.
     fn replicas(&self) -> Vec<Pid> {
-        let task = &self.settings.task;
-        if task.holder(0).is_some() {
+        let ring_spec = &self.settings.ring_spec;
+        if ring_spec.holder(0).is_some() {
             return Vec::new();
         }
-        let replicas = task.cluster.group_members(&Task::replicas(&task.name));
+        let replicas = ring_spec
+            .cluster
+            .group_members(&Spec::replicas(&ring_spec.name));
         replicas.into_iter().map(|replica| replica.pid).collect()
     }
 
     async fn stored_ids(&self) -> Result<Vec<Name>, LeadershipError> {
-        let kv = self.settings.task.cluster.kv();
+        let kv = self.settings.ring_spec.cluster.kv();
         let rows = kv.list(prefix("child", &self.settings.name, None)).await?;
         let ids = rows.into_iter().filter_map(|row| {
             let (_, child) = row.value::<(u32, Child)>().ok()?;

@@ -29,7 +29,7 @@ use crate::node::loss::Loss;
 use crate::node::process::{Process, Signal};
 use crate::placement::failing::{FailingEntry, reason_text};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, Slot};
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::{Name, term_of};
 use crate::util::time::core_duration;
 
@@ -120,7 +120,7 @@ impl Driver {
                 biased;
                 Ok(()) = self.slot.control.changed() => {
                     let control = *self.slot.control.borrow_and_update();
-                    control_event(control, &self.context.partitions.settings.task)
+                    control_event(control, &self.context.partitions.settings.ring_spec)
                 }
                 signal = self.claimant.recv() => match signal {
                     Some(signal) if lost_claim(&signal).is_some() => Event::Lost,
@@ -385,7 +385,7 @@ impl Driver {
                 let (entry, is_logged) = self.failing.entry(id.clone()).or_insert_with(|| {
                     warnings.add(Cause::Failing, id, reason);
                     let name = Name::from((&settings.name, Name::from_bytes_unchecked(id)));
-                    (FailingEntry::new(&settings.task.cluster, name), false)
+                    (FailingEntry::new(&settings.ring_spec.cluster, name), false)
                 });
                 if is_unreadable && !std::mem::replace(is_logged, true) {
                     warnings.add(Cause::Unreadable, id, reason);
@@ -430,10 +430,10 @@ impl Drop for Driver {
     }
 }
 
-fn control_event(control: RunnerControl, task: &Task) -> Event {
+fn control_event(control: RunnerControl, ring_spec: &Spec) -> Event {
     match control.release.filter(|_| !control.kill) {
         Some(ReleaseReason::Lost) | None => Event::Lost,
-        Some(_) => Event::Release(control.mode(task)),
+        Some(_) => Event::Release(control.mode(ring_spec)),
     }
 }
 

@@ -22,7 +22,7 @@ use crate::cluster::raft::Overflow;
 use crate::cluster::registry::Registry;
 use crate::node::Node;
 use crate::placement::runner::{Slot, Work};
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 use crate::term::typed;
 use crate::util::sync::Mutex;
@@ -39,7 +39,7 @@ pub(super) const KEEPS_STATES: &str = "keeps_states";
 #[derive(Clone)]
 pub(super) struct Settings {
     /// The settings of the supervisor's ring.
-    pub(super) task: Task,
+    pub(super) ring_spec: Spec,
     pub(super) name: Name,
     pub(super) factories: BTreeMap<String, Factory>,
     /// The factories whose children hand off their states.
@@ -53,7 +53,7 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn node(&self) -> &Node {
-        self.task.node()
+        self.ring_spec.node()
     }
 
     /// Checks that the options name existing factories.
@@ -78,7 +78,7 @@ impl Settings {
     }
 
     pub(super) fn names(&self) -> Registry {
-        self.task.cluster.registry().scope(SCOPE)
+        self.ring_spec.cluster.registry().scope(SCOPE)
     }
 }
 
@@ -121,34 +121,34 @@ impl Partitions {
     pub(super) fn new_machine(&self) -> partition::Partition {
         let (restarts, period) = self.settings.restarts;
         let limits = Limits::new(restarts, core_duration(period));
-        let timeout = self.settings.task.stall_timeout();
+        let timeout = self.settings.ring_spec.stall_timeout();
         let mut settings =
             partition::Settings::new(self.me.clone(), limits, timeout, rand::random());
         settings.delete_failing = self.settings.delete_failing;
-        settings.moves_stateless = self.settings.task.has_explicit_rebalance;
+        settings.moves_stateless = self.settings.ring_spec.has_explicit_rebalance;
         partition::Partition::new(settings)
     }
 
     /// Reads the other participants from the local tables.
     pub(super) fn peers(&self) -> Peers {
-        let task = &self.settings.task;
-        let mut nodes = task.eligible();
+        let ring_spec = &self.settings.ring_spec;
+        let mut nodes = ring_spec.eligible();
         let is_me = |pid: &Pid| pid.node.as_str() == self.me.as_str();
         let is_excluded = !nodes.contains(&self.me)
-            && (task.participant_metadata().into_iter()).any(|(pid, _)| is_me(&pid));
-        nodes.retain(|node| *node != self.me && !task.is_beam(node));
+            && (ring_spec.participant_metadata().into_iter()).any(|(pid, _)| is_me(&pid));
+        nodes.retain(|node| *node != self.me && !ring_spec.is_beam(node));
         Peers { nodes, is_excluded }
     }
 }
 
 impl Work for Partitions {
-    async fn run(self: Arc<Self>, slot: Slot, _task: Arc<Task>) -> Result<(), Term> {
+    async fn run(self: Arc<Self>, slot: Slot, _ring_spec: Arc<Spec>) -> Result<(), Term> {
         Driver::new(self, slot)?.run().await
     }
 
     async fn background(&self) -> Infallible {
         loop {
-            let kv = self.settings.task.cluster.kv();
+            let kv = self.settings.ring_spec.cluster.kv();
             if let Ok((mut changes, _)) = kv.watch_from(IMPORTED.as_bytes(), Overflow::Skip).await {
                 // An import may have finished before the watch began.
                 self.imports.send_replace(());
@@ -161,7 +161,7 @@ impl Work for Partitions {
     }
 
     fn is_excluded(&self) -> bool {
-        self.exclusion.is_excluded(&self.settings.task)
+        self.exclusion.is_excluded(&self.settings.ring_spec)
     }
 
     fn stopped(&self) {

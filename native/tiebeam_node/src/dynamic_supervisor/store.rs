@@ -58,11 +58,11 @@ impl Store {
             Name::tuple(&[tiebeam, tag, settings.name.clone(), number.into()])
         };
         Self {
-            cluster: settings.task.cluster.clone(),
+            cluster: settings.ring_spec.cluster.clone(),
             lease,
             child_prefix: prefix("child", &settings.name, Some(slot)),
             batch_prefix: prefix("handoff", &settings.name, Some(slot)),
-            claim: settings.task.slot(slot),
+            claim: settings.ring_spec.slot(slot),
             locks: (0..MAX_RESERVATIONS).map(lock).collect(),
             claimant,
             reservation: Mutex::default(),

@@ -11,7 +11,7 @@ use tiebeam_wire::Term;
 use tokio::time::{Instant, sleep};
 
 use super::failing::{FailingEntry, reason_shape, reason_text};
-use super::task::Task;
+use super::spec::Spec;
 use crate::node::runtime::Work;
 use crate::term::name::Name;
 use crate::util::sync::Mutex;
@@ -20,7 +20,7 @@ use crate::util::time::{core_duration, core_instant, std_duration};
 /// The slots that have failed recently. All instances of a manager share this, and its reports
 /// end when the last one has exited.
 pub(crate) struct CrashLoops {
-    task: Arc<Task>,
+    spec: Arc<Spec>,
     origin: Instant,
     slots: Mutex<HashMap<u32, Entry>>,
     /// For the timers.
@@ -54,9 +54,9 @@ impl Drop for Run {
 }
 
 impl CrashLoops {
-    pub(crate) fn new(task: Arc<Task>) -> Arc<Self> {
+    pub(crate) fn new(spec: Arc<Spec>) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
-            task,
+            spec,
             origin: Instant::now(),
             slots: Mutex::default(),
             this: Weak::clone(this),
@@ -117,7 +117,7 @@ impl CrashLoops {
 
     fn step(&self, slot: u32, entry: &mut Entry, event: Event) {
         let now = core_instant(self.origin.elapsed());
-        let cooldown = match self.task.sharing {
+        let cooldown = match self.spec.sharing {
             Sharing::Standby { cooldown } | Sharing::Eventual { cooldown } => cooldown,
             _ => tiebeam_core::Duration::ZERO,
         };
@@ -132,7 +132,7 @@ impl CrashLoops {
         }
         entry.timer = entry.state.deadline.map(|deadline| {
             let this = Weak::clone(&self.this);
-            self.task.node().runtime().work(async move {
+            self.spec.node().runtime().work(async move {
                 sleep(std_duration(deadline.since(now))).await;
                 if let Some(this) = this.upgrade() {
                     this.record(slot, Event::Woke);
@@ -142,16 +142,16 @@ impl CrashLoops {
     }
 
     fn report(&self, slot: u32) -> Report {
-        let task = &self.task;
+        let spec = &self.spec;
         let name = Name::tuple(&[
-            task.kind.tag().into(),
-            task.name.clone(),
+            spec.kind.tag().into(),
+            spec.name.clone(),
             slot.into(),
-            task.node().name().into(),
+            spec.node().name().into(),
         ]);
         Report {
-            listing: FailingEntry::new(&task.cluster, name),
-            _outage: task.cluster.report_outage(&task.label()),
+            listing: FailingEntry::new(&spec.cluster, name),
+            _outage: spec.cluster.report_outage(&spec.label()),
         }
     }
 }

@@ -29,7 +29,7 @@ use super::lease::Lease;
 use super::mismatch::Mismatches;
 use super::restart::is_orderly;
 use super::runner::{self, Report, RunnerControl, RunnerId, Work};
-use super::task::{Task, TaskKind};
+use super::spec::{Spec, SpecKind};
 use crate::cluster::raft::{ClaimRequest, LeadershipError, Token, claim_status, lost_claim};
 use crate::cluster::registry::RegistryError;
 use crate::node::process::{Process, ReplyTo, Signal};
@@ -72,7 +72,7 @@ enum JobResult {
 }
 
 struct Manager<W: Work> {
-    task: Arc<Task>,
+    spec: Arc<Spec>,
     reconciler: Reconciler,
     /// Time origin of the slot reconciler.
     origin: Instant,
@@ -125,34 +125,34 @@ impl<W: Work> Drop for Manager<W> {
 
 impl<W: Work> Manager<W> {
     fn new(
-        task: Arc<Task>,
+        spec: Arc<Spec>,
         work: W,
         placeholder: Placeholder,
         crash_loops: Arc<CrashLoops>,
         pid: &Pid,
     ) -> Result<Self, LeadershipError> {
-        let node = task.node();
+        let node = spec.node();
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
         let mut reconciler =
-            Reconciler::new(task.reconciler_settings(own, placeholder.participant()));
-        if task.is_supervisor() {
+            Reconciler::new(spec.reconciler_settings(own, placeholder.participant()));
+        if spec.is_supervisor() {
             reconciler = reconciler.supervising();
         }
         // Callers wait while a partition has no owner.
-        if task.kind.has_partitions() {
+        if spec.kind.has_partitions() {
             reconciler = reconciler.eager();
         }
-        let runners = Runners::new(&task, crash_loops);
+        let runners = Runners::new(&spec, crash_loops);
         let dropped = Arc::clone(&runners.dropped_casts);
         Ok(Self {
             reconciler,
-            leaving: task.cluster.leaving()?,
+            leaving: spec.cluster.leaving()?,
             origin: Instant::now(),
             work: Arc::new(work),
             jobs: node.runtime().jobs(),
             claimant: node.spawn_anonymous()?,
             runners,
-            casts: Casts::new(Arc::clone(&task), pid.clone(), dropped),
+            casts: Casts::new(Arc::clone(&spec), pid.clone(), dropped),
             postponed: BTreeMap::new(),
             stop_began: None,
             final_actions: Vec::new(),
@@ -169,7 +169,7 @@ impl<W: Work> Manager<W> {
             is_drained: false,
             stopped: false,
             moving: watch::Sender::new(true),
-            task,
+            spec,
         })
     }
 
@@ -183,15 +183,15 @@ impl<W: Work> Manager<W> {
         }
         process.refuse_system_messages();
         let own = process.pid().clone();
-        let (claims, work) = (self.task.claims.clone(), Arc::clone(&self.work));
+        let (claims, work) = (self.spec.claims.clone(), Arc::clone(&self.work));
         let mut background = std::pin::pin!(work.background());
         let mut drop_log = std::pin::pin!(Arc::clone(&self.runners.dropped_casts).log());
         let (mut served, mut is_lagging) = (true, false);
-        let mut updates = self.task.updates();
-        if self.task.followers > 0 {
+        let mut updates = self.spec.updates();
+        if self.spec.followers > 0 {
             let (follow, followed) = watch::channel(BTreeSet::new());
             self.followed = Some(follow);
-            let (work, node) = (Arc::clone(&self.work), self.task.node().clone());
+            let (work, node) = (Arc::clone(&self.work), self.spec.node().clone());
             self.jobs.spawn(async move {
                 runner::follow(&node, work, followed).await;
                 JobResult::Unfollowed
@@ -213,7 +213,7 @@ impl<W: Work> Manager<W> {
                 () = claims.closed(), if served => {
                     served = false;
                     self.failed = Some(LeadershipError::Ended.reason());
-                    if self.task.needs_claims() {
+                    if self.spec.needs_claims() {
                         self.runners.lose_all();
                     }
                     self.step(Event::ServerGone, &own).await;
@@ -289,7 +289,7 @@ impl<W: Work> Manager<W> {
 
     /// Whether the manager has failed, and another instance will follow.
     fn will_rejoin(&self) -> bool {
-        self.failed.is_some() && !self.is_drained && !self.task.ends_drained()
+        self.failed.is_some() && !self.is_drained && !self.spec.ends_drained()
     }
 
     /// Feeds an event to the slot reconciler and executes its actions.
@@ -349,21 +349,21 @@ impl<W: Work> Manager<W> {
     async fn execute(&mut self, action: Action, own: &Pid) -> Option<Event> {
         match action {
             Action::ReadView => {
-                let mut snapshot = self.task.snapshot();
+                let mut snapshot = self.spec.snapshot();
                 if self.work.is_excluded() {
                     // The resulting cordon publishes that this node is unable.
                     (snapshot.able, snapshot.participants) = (false, BTreeMap::new());
                 }
-                if self.task.is_eventual() {
-                    snapshot.able &= !self.task.has_strong_holder();
-                    let key = self.task.ranking_key(&snapshot);
+                if self.spec.is_eventual() {
+                    snapshot.able &= !self.spec.has_strong_holder();
+                    let key = self.spec.ranking_key(&snapshot);
                     self.reconciler.rank_by(key.bytes());
                 }
-                self.mismatches.check(&self.task);
+                self.mismatches.check(&self.spec);
                 return Some(Event::Snapshot(snapshot));
             }
             Action::Publish(participant) => {
-                let mut meta = self.task.metadata(&participant);
+                let mut meta = self.spec.metadata(&participant);
                 if let Some(reason) = self.reconciler.cordon_reason() {
                     meta.insert(Term::atom("cordon_reason"), Term::atom(reason.as_str()));
                 }
@@ -377,13 +377,13 @@ impl<W: Work> Manager<W> {
                 wait,
                 in_line,
             } => self.claim(slot, (std_duration(wait), in_line), own.clone()),
-            Action::ReleaseClaim { token, .. } if self.task.is_eventual() => {
-                let task = self.task.clone();
+            Action::ReleaseClaim { token, .. } if self.spec.is_eventual() => {
+                let spec = self.spec.clone();
                 self.jobs
-                    .spawn(async move { JobResult::Event(task.unregister(token).await) });
+                    .spawn(async move { JobResult::Event(spec.unregister(token).await) });
             }
             Action::ReleaseClaim { slot, token, wait } => {
-                let (claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
+                let (claims, name) = (self.spec.claims.clone(), self.spec.slot(slot as u32));
                 self.jobs.spawn(async move {
                     let released = claims.release(&name, Token(token), std_duration(wait));
                     let done = !released.await.is_err_and(|error| is_unanswered(&error));
@@ -391,14 +391,14 @@ impl<W: Work> Manager<W> {
                 });
             }
             Action::Start { slot, token } => {
-                let token = token.filter(|_| !self.task.is_eventual());
+                let token = token.filter(|_| !self.spec.is_eventual());
                 self.start(slot, token.map_or(NO_TOKEN, Token));
                 // A release waits for the work's start by itself.
                 return Some(Event::Started(slot));
             }
             Action::Release { slot, reason } => self.release(slot, reason),
             Action::Kill { slot, .. } => {
-                let task = self.task.group();
+                let task = self.spec.group();
                 warn!(%task, slot, "slot did not stop in time, killing it");
                 if let Some(runner) = self.runners.get(slot) {
                     runner.kill();
@@ -432,16 +432,16 @@ impl<W: Work> Manager<W> {
             }
             Action::Warn(Warning::Unlike) => {
                 warn!(
-                    task = %self.task.group(),
+                    task = %self.spec.group(),
                     "settings differ between nodes; no slots move until all use the same `partitions`"
                 );
             }
             Action::Warn(Warning::Denied(slot)) => {
-                warn!(task = %self.task.group(), slot, "slot claim denied: {}", self.failure);
+                warn!(task = %self.spec.group(), slot, "slot claim denied: {}", self.failure);
             }
             Action::GiveUp => {
                 warn!(
-                    task = %self.task.group(),
+                    task = %self.spec.group(),
                     "restart limit exceeded, this node stops participating: {}",
                     self.failure
                 );
@@ -462,16 +462,16 @@ impl<W: Work> Manager<W> {
     /// Joins the participant group. A stalled cluster server must not keep this process from
     /// stopping its work, so it waits no longer than the lease lasts. The reconciler retries.
     async fn publish(&mut self, own: &Pid, meta: &Term) -> bool {
-        let limit = match self.task.needs_claims() && !self.runners.is_empty() {
+        let limit = match self.spec.needs_claims() && !self.runners.is_empty() {
             true => self
-                .task
+                .spec
                 .claims
                 .lease()
                 .remaining()
                 .max(MIN_PUBLISH_TIMEOUT),
             false => Duration::MAX,
         };
-        let (groups, task) = (self.task.cluster.groups(), self.task.group());
+        let (groups, task) = (self.spec.cluster.groups(), self.spec.group());
         let joined = timeout(limit, groups.join_term(task.clone(), own, meta)).await;
         if let Ok(Err(error)) = &joined {
             debug!(%task, "failed to publish participant metadata: {error}");
@@ -490,39 +490,39 @@ impl<W: Work> Manager<W> {
                 }
             };
             // Application code must not delay the exit forever.
-            let _ = timeout(self.task.release_timeout, unfollowed).await;
+            let _ = timeout(self.spec.release_timeout, unfollowed).await;
         }
         // Operators must find this node until the placeholder takes over.
         if self.will_rejoin() {
             return;
         }
         // If this fails, the process still leaves the group when it exits.
-        let groups = self.task.cluster.groups();
-        let _ = groups.leave(self.task.group(), own).await;
+        let groups = self.spec.cluster.groups();
+        let _ = groups.leave(self.spec.group(), own).await;
     }
 
     // ---- claims and runners
 
     fn claim(&mut self, slot: usize, (wait, queued): (Duration, bool), own: Pid) {
         self.casts.claiming(slot as u32);
-        if self.task.is_eventual() {
+        if self.spec.is_eventual() {
             self.registered += 1;
-            let (task, token) = (self.task.clone(), self.registered);
+            let (spec, token) = (self.spec.clone(), self.registered);
             self.jobs.spawn(async move {
-                let registered = task.register(&own, token).await;
+                let registered = spec.register(&own, token).await;
                 registered.map_or_else(JobResult::NotRegistered, JobResult::Event)
             });
             return;
         }
-        let (mut claims, name) = (self.task.claims.clone(), self.task.slot(slot as u32));
-        if self.task.retains_claims {
-            let retention = match self.task.kind == TaskKind::Ring {
+        let (mut claims, name) = (self.spec.claims.clone(), self.spec.slot(slot as u32));
+        if self.spec.retains_claims {
+            let retention = match self.spec.kind == SpecKind::Ring {
                 true => Retention::UntilAdvance,
                 false => Retention::Reacquire,
             };
             claims = claims.with_options(RequestOptions::default().retained(retention));
         }
-        let (claimant, meta) = (self.claimant.pid().clone(), self.task.claim.clone());
+        let (claimant, meta) = (self.claimant.pid().clone(), self.spec.claim.clone());
         self.jobs.spawn(async move {
             let request = ClaimRequest {
                 name: &name,
@@ -556,19 +556,19 @@ impl<W: Work> Manager<W> {
     }
 
     fn slot_of(&self, claim: &Term) -> Option<usize> {
-        match self.task.is_singleton() {
+        match self.spec.is_singleton() {
             true => Some(0),
             false => usize::try_from(claim.as_tuple()?.last()?.as_integer()?).ok(),
         }
     }
 
     fn start(&mut self, slot: usize, token: Token) {
-        let session = self.task.lease();
-        let limits = self.task.node().router().limits();
+        let session = self.spec.lease();
+        let limits = self.spec.node().router().limits();
         let slot = self.runners.add(slot, Lease::new(session, token), limits);
         let id = slot.id;
         self.casts.feed(slot.number(), &self.runners);
-        let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.task)));
+        let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.spec)));
         self.jobs
             .spawn(async move { JobResult::Exited(id, caught(runner).await.flatten()) });
     }
@@ -604,7 +604,7 @@ impl<W: Work> Manager<W> {
                 Some(event)
             }
             JobResult::Refused(slot, error) => {
-                debug!(task = %self.task.group(), slot, "failed to claim slot: {error}");
+                debug!(task = %self.spec.group(), slot, "failed to claim slot: {error}");
                 self.failure = error.reason();
                 let reason = match error {
                     LeadershipError::Held { .. } => Refused::Held,
@@ -622,7 +622,7 @@ impl<W: Work> Manager<W> {
                 let slot = id.slot;
                 self.last_exited = slot as u32;
                 if let Err(reason) = result {
-                    warn!(task = %self.task.group(), slot, "slot failed: {reason}");
+                    warn!(task = %self.spec.group(), slot, "slot failed: {reason}");
                     self.failure = reason;
                 }
                 let Some(runner) = self.runners.remove(id) else {

@@ -6,7 +6,7 @@ use tiebeam_core::placement::reconciler::Sharing;
 use tiebeam_core::placement::{SharedSetting, SharedSettings};
 use tiebeam_wire::Term;
 
-use super::task::{Task, TaskKind};
+use super::spec::{Spec, SpecKind};
 use crate::util::log::warn;
 
 /// The metadata key of a participant's [`SharedSettings::digest`].
@@ -18,23 +18,23 @@ pub(crate) struct Mismatches(BTreeSet<SharedSetting>);
 
 impl Mismatches {
     /// Reads the local tables, and logs each setting that has begun to differ.
-    pub(crate) fn check(&mut self, task: &Task) {
-        let differing = task.differing_settings();
+    pub(crate) fn check(&mut self, spec: &Spec) {
+        let differing = spec.differing_settings();
         for setting in differing.difference(&self.0) {
             warn!(
                 "the setting `{}` of the {} differs between nodes; use the same on all",
                 setting.as_str(),
-                task.label()
+                spec.label()
             );
         }
         self.0 = differing;
     }
 }
 
-impl Task {
+impl Spec {
     pub(crate) fn settings_digest(&self) -> Vec<u8> {
         let mut settings = SharedSettings::default();
-        if self.kind == TaskKind::Pool && self.sharing == Sharing::Spread {
+        if self.kind == SpecKind::Pool && self.sharing == Sharing::Spread {
             settings.replicas = self.slots as usize;
         }
         settings.followers = self.followers;

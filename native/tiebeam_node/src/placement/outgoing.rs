@@ -15,7 +15,7 @@ use tiebeam_wire::{Pid, Term};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::task::Task;
+use super::spec::Spec;
 use crate::node::connection::held;
 use crate::node::error::SendError;
 use crate::node::loss::{Cause, Loss};
@@ -40,7 +40,7 @@ pub(crate) trait Receivers: Clone + Send + Sync + 'static {
     /// Identifies the casts that stay in order.
     type Lane: Clone + Eq + Hash + Send + 'static;
 
-    fn task(&self) -> &Task;
+    fn spec(&self) -> &Spec;
 
     /// Reads local tables.
     fn hop(&self, lane: &Self::Lane) -> Hop;
@@ -67,10 +67,10 @@ impl<R: Receivers> Default for Registry<R> {
 }
 
 impl<R: Receivers> Outgoing<R> {
-    pub(crate) fn of(task: &Task) -> Arc<Self> {
-        let registry = task.node().extension::<Registry<R>>();
+    pub(crate) fn of(spec: &Spec) -> Arc<Self> {
+        let registry = spec.node().extension::<Registry<R>>();
         let mut queues = registry.0.lock();
-        if let Some(queue) = queues.get(&task.name).and_then(|queue| queue.upgrade()) {
+        if let Some(queue) = queues.get(&spec.name).and_then(|queue| queue.upgrade()) {
             return queue;
         }
         let queue = Arc::new(Self {
@@ -81,7 +81,7 @@ impl<R: Receivers> Outgoing<R> {
             }),
         });
         queues.retain(|_, queue| queue.strong_count() > 0);
-        queues.insert(task.name.clone(), Arc::downgrade(&queue));
+        queues.insert(spec.name.clone(), Arc::downgrade(&queue));
         queue
     }
 
@@ -94,7 +94,7 @@ impl<R: Receivers> Outgoing<R> {
         hop: Hop,
         message: Term,
     ) -> Result<bool, SendError> {
-        let node = receivers.task().node();
+        let node = receivers.spec().node();
         match hop {
             Hop::Refuse => return Ok(false),
             Hop::Send(pid) if self.flush(receivers, &lane) => {
@@ -118,7 +118,7 @@ impl<R: Receivers> Outgoing<R> {
             let forwarder = Forwarder {
                 queue: Arc::clone(self),
                 receivers: receivers.clone(),
-                leaving: receivers.task().cluster.delay_leave(),
+                leaving: receivers.spec().cluster.delay_leave(),
                 has_finished: false,
             };
             node.runtime().services().spawn(forwarder.run());
@@ -149,7 +149,7 @@ impl<R: Receivers> Outgoing<R> {
         };
         // A busy connection leaves the rest to the next attempt.
         while let Some((_, message)) = casts.front()
-            && (receivers.task().node().cast_term(&pid, message.clone())).is_ok()
+            && (receivers.spec().node().cast_term(&pid, message.clone())).is_ok()
         {
             self.bytes.fetch_sub(size(message), Ordering::Release);
             casts.pop_front();
@@ -179,7 +179,7 @@ struct Forwarder<R: Receivers> {
 impl<R: Receivers> Forwarder<R> {
     /// Runs until no cast waits, or the node's stop has to give up.
     async fn run(mut self) {
-        let (queue, cluster) = (&self.queue, &self.receivers.task().cluster);
+        let (queue, cluster) = (&self.queue, &self.receivers.spec().cluster);
         let (origin, mut stop) = (Instant::now(), None);
         loop {
             sleep(std_duration(POLL_INTERVAL)).await;
@@ -209,9 +209,9 @@ impl<R: Receivers> Drop for Forwarder<R> {
     fn drop(&mut self) {
         if !self.has_finished {
             self.queue.state.lock().has_forwarder = false;
-            let (task, casts) = (self.receivers.task(), self.queue.take(|_| true));
-            let work = format!("the {}", task.label());
-            (task.node().losses()).report(work, Loss::Casts(casts.len()), Cause::NoOwner);
+            let (spec, casts) = (self.receivers.spec(), self.queue.take(|_| true));
+            let work = format!("the {}", spec.label());
+            (spec.node().losses()).report(work, Loss::Casts(casts.len()), Cause::NoOwner);
         }
     }
 }

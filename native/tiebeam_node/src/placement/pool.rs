@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use super::gate::{self, Kind, Target};
 use super::manager::TaskMember;
 use super::outgoing::{Hop, Outgoing, Receivers};
-use super::settings::{Operator, Placement, Rebalance, clamp_count, task_settings};
-use super::task::{Task, TaskKind};
+use super::settings::{Operator, Placement, Rebalance, clamp_count, spec_setters};
+use super::spec::{Spec, SpecKind};
 use crate::cluster::membership::ClusterHandle;
 use crate::cluster::raft::{LeadershipError, Token};
 use crate::cluster::registry::Registration;
@@ -77,7 +77,7 @@ pub(crate) use workers::Workers;
 /// involved, and each side of a netsplit keeps its own workers.
 #[derive(Clone)]
 pub struct ClusterPool {
-    task: Task,
+    spec: Spec,
     outgoing: Arc<Outgoing<Self>>,
 }
 
@@ -106,25 +106,25 @@ impl Route {
 impl ClusterHandle {
     /// Returns a handle to the cluster-wide pool with this name.
     pub fn pool(&self, name: impl Into<Name>) -> ClusterPool {
-        ClusterPool::new(Task {
+        ClusterPool::new(Spec {
             sharing: Sharing::Local,
-            ..Task::new(self, TaskKind::Pool, name.into())
+            ..Spec::new(self, SpecKind::Pool, name.into())
         })
     }
 }
 
 impl ClusterPool {
-    fn new(task: Task) -> Self {
-        let outgoing = Outgoing::of(&task);
-        Self { task, outgoing }
+    fn new(spec: Spec) -> Self {
+        let outgoing = Outgoing::of(&spec);
+        Self { spec, outgoing }
     }
 
     /// Sets how many participating nodes run a worker, from 1 to 4,096. Must be the same on all
     /// nodes. By default, all of them do.
     #[must_use]
     pub fn replicas(mut self, replicas: u32) -> Self {
-        self.task.slots = clamp_count("a pool", replicas);
-        self.task.sharing = Sharing::Spread;
+        self.spec.slots = clamp_count("a pool", replicas);
+        self.spec.sharing = Sharing::Spread;
         self
     }
 
@@ -134,11 +134,11 @@ impl ClusterPool {
     #[must_use]
     #[doc(alias = "anti_affinity")]
     pub fn away_from(mut self, name: impl Into<Name>) -> Self {
-        self.task.anti_affinity = Some(name.into());
+        self.spec.anti_affinity = Some(name.into());
         self
     }
 
-    task_settings!();
+    spec_setters!();
 
     /// Sets how long a stop waits for a worker that makes no progress, and how long a worker's
     /// [`terminate`](GenServer::terminate) may run. The defaults are up to 18 and 5 seconds.
@@ -148,8 +148,8 @@ impl ClusterPool {
     /// are logged and counted.
     #[must_use]
     pub fn release_timeout(mut self, release_timeout: Duration) -> Self {
-        self.task.release_timeout = release_timeout;
-        self.task.limits_shutdown = true;
+        self.spec.release_timeout = release_timeout;
+        self.spec.limits_shutdown = true;
         self
     }
 
@@ -166,9 +166,9 @@ impl ClusterPool {
         S: GenServer,
         F: Fn(Option<Token>) -> S + Send + Sync + 'static,
     {
-        let (group, worker) = (Task::workers(&self.task.name), Arc::new(worker));
-        self.task
-            .start(move |task| Workers::new(task, group.clone(), Arc::clone(&worker)))
+        let (group, worker) = (Spec::workers(&self.spec.name), Arc::new(worker));
+        self.spec
+            .start(move |spec| Workers::new(spec, group.clone(), Arc::clone(&worker)))
     }
 
     /// Returns the known workers on all nodes. Reads a local table without blocking.
@@ -180,7 +180,7 @@ impl ClusterPool {
     /// Returns the nodes eligible to run a worker, sorted by name: participants that are not
     /// draining and match [`ClusterPool::placement`]. Reads a local table without blocking.
     pub fn members(&self) -> Vec<NodeName> {
-        self.task.eligible()
+        self.spec.eligible()
     }
 
     /// Returns the workers on connected nodes, or all workers if there are none. A connection can
@@ -196,7 +196,7 @@ impl ClusterPool {
     }
 
     fn is_reachable(&self, pid: &Pid) -> bool {
-        let node = self.task.node();
+        let node = self.spec.node();
         match pid.node == *node.name() {
             true => node.is_process_alive(pid),
             false => node.router().connection(&pid.node).is_some(),
@@ -204,14 +204,14 @@ impl ClusterPool {
     }
 
     fn registrations(&self) -> Vec<Registration> {
-        let group = Task::workers(&self.task.name);
-        self.task.cluster.group_members(&group)
+        let group = Spec::workers(&self.spec.name);
+        self.spec.cluster.group_members(&group)
     }
 
     /// Selects a worker for a route, from the local view.
     fn choose(&self, route: &Route) -> Option<Registration> {
         let mut workers = self.reachable();
-        let weights = LazyCell::new(|| self.task.weights());
+        let weights = LazyCell::new(|| self.spec.weights());
         let weight = |worker: &Registration| {
             weights
                 .get(&worker.pid.node)
@@ -232,11 +232,11 @@ impl ClusterPool {
         match route {
             Route::Any => random(&workers),
             Route::LocalFirst => {
-                let local = on_node(&workers, self.task.node().name().as_str());
+                let local = on_node(&workers, self.spec.node().name().as_str());
                 random(&local).or_else(|| random(&workers))
             }
             Route::Leader => {
-                let (leader, _) = self.task.cluster.leader().current()?;
+                let (leader, _) = self.spec.cluster.leader().current()?;
                 random(&on_node(&workers, leader.as_str()))
             }
             Route::Key(key) => {
@@ -284,11 +284,11 @@ impl ClusterPool {
         let find = || std::future::ready(Ok::<_, RouteError>(self.target(&route)));
         let has_successor = |worker: &Pid| self.has_successor(worker);
         let request = (Kind::Call, request);
-        let reply = gate::send(&self.task, request, timeout, find, has_successor).await?;
+        let reply = gate::send(&self.spec, request, timeout, find, has_successor).await?;
         match reply {
             Some(reply) => Ok(Node::read_reply(reply)?),
-            None if self.task.is_never_started() => {
-                Err(RouteError::NeverStarted(self.task.name.clone()))
+            None if self.spec.is_never_started() => {
+                Err(RouteError::NeverStarted(self.spec.name.clone()))
             }
             None => Err(RouteError::NoWorker),
         }
@@ -297,11 +297,11 @@ impl ClusterPool {
     /// Whether another node has taken over a worker's slot. Without replicas, the other workers
     /// take over once it is no longer listed.
     fn has_successor(&self, worker: &Pid) -> bool {
-        if !self.task.needs_claims() {
+        if !self.spec.needs_claims() {
             let workers = self.workers();
             return !workers.is_empty() && !workers.contains(worker);
         }
-        let holders = (0..self.task.slots).filter_map(|slot| self.task.holder(slot));
+        let holders = (0..self.spec.slots).filter_map(|slot| self.spec.holder(slot));
         let nodes: Vec<_> = holders.map(|holder| holder.pid.node).collect();
         !nodes.is_empty() && !nodes.contains(&worker.node)
     }
@@ -311,7 +311,7 @@ impl ClusterPool {
         let worker = self.outgoing.flush(self, route).then(|| self.choose(route));
         // A worker is not listed until it has started.
         let own = || {
-            Target::own(&Task::workers(&self.task.name), None).filter(|_| *route != Route::Leader)
+            Target::own(&Spec::workers(&self.spec.name), None).filter(|_| *route != Route::Leader)
         };
         worker?.map(Target::from).or_else(own)
     }
@@ -338,14 +338,14 @@ impl ClusterPool {
             typed::to_term(request).map_err(|error| SendError::Encode(error.to_string()))?;
         let mut calls = JoinSet::new();
         let mut workers = self.workers();
-        let offers = self.task.cluster.offers();
-        for worker in offers.withdrawn(Task::workers(&self.task.name)).await {
+        let offers = self.spec.cluster.offers();
+        for worker in offers.withdrawn(Spec::workers(&self.spec.name)).await {
             if !workers.contains(&worker) {
                 workers.push(worker);
             }
         }
         for worker in workers {
-            let (node, request) = (self.task.node().clone(), request.clone());
+            let (node, request) = (self.spec.node().clone(), request.clone());
             if is_serving(&worker) {
                 calls.spawn(async { (worker, Err(CallError::CallingSelf)) });
                 continue;
@@ -385,8 +385,8 @@ impl ClusterPool {
 impl Receivers for ClusterPool {
     type Lane = Route;
 
-    fn task(&self) -> &Task {
-        &self.task
+    fn spec(&self) -> &Spec {
+        &self.spec
     }
 
     fn hop(&self, route: &Route) -> Hop {
@@ -395,7 +395,7 @@ impl Receivers for ClusterPool {
         }
         let eligible = self.members();
         let is_eligible = |pid: &Pid| eligible.iter().any(|it| it.as_str() == pid.node.as_str());
-        let mut participants = self.task.participant_metadata();
+        let mut participants = self.spec.participant_metadata();
         let has_successor =
             participants.any(|(pid, _)| is_eligible(&pid) && self.is_reachable(&pid));
         // The leader's worker has no successor.
@@ -409,7 +409,7 @@ impl Receivers for ClusterPool {
 impl fmt::Debug for ClusterPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterPool")
-            .field("name", &self.task.name)
+            .field("name", &self.spec.name)
             .finish_non_exhaustive()
     }
 }

@@ -16,7 +16,7 @@ use super::crash_loops::CrashLoops;
 use super::lease::Lease;
 use super::queue;
 use super::settings::AdminRequestTerm;
-use super::task::Task;
+use super::spec::Spec;
 use crate::node::Node;
 use crate::util::log::warn;
 use crate::util::panic::caught;
@@ -42,7 +42,7 @@ pub(crate) trait Work: Send + Sync + 'static {
     fn run(
         self: Arc<Self>,
         slot: Slot,
-        task: Arc<Task>,
+        spec: Arc<Spec>,
     ) -> impl Future<Output = Result<(), Term>> + Send;
 
     /// Runs in the manager's process for as long as that lives.
@@ -56,8 +56,8 @@ pub(crate) trait Work: Send + Sync + 'static {
     }
 
     /// Takes the casts that wait on this node for a slot, if no node is left to claim it.
-    fn take_stranded_casts(&self, task: &Task) -> Vec<Term> {
-        let _ = task;
+    fn take_stranded_casts(&self, spec: &Spec) -> Vec<Term> {
+        let _ = spec;
         Vec::new()
     }
 
@@ -150,9 +150,9 @@ pub(crate) struct RunnerControl {
 
 impl RunnerControl {
     /// How urgent a graceful release is now.
-    pub(crate) fn mode(&self, task: &Task) -> Mode {
+    pub(crate) fn mode(&self, spec: &Spec) -> Mode {
         match self.stop_began {
-            Some(began) => Mode::Stop(task.stop_plan(began)),
+            Some(began) => Mode::Stop(spec.stop_plan(began)),
             None if self.is_optional => Mode::Optional,
             None => Mode::Drain,
         }

@@ -14,7 +14,7 @@ use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{sleep, timeout};
 
 use super::request::HANDOFF;
-use super::task::Task;
+use super::spec::Spec;
 use crate::node::error::CallError;
 use crate::resilience::{Failure, Reason};
 use crate::util::list;
@@ -285,13 +285,13 @@ impl AdminRequestTerm for AdminRequest {
     }
 }
 
-/// Generates the setters shared by rings and pools, which update the `task` field.
-macro_rules! task_settings {
+/// Generates the setters shared by rings and pools, which update the `spec` field.
+macro_rules! spec_setters {
     () => {
         /// Sets how long membership must be stable before slots move. Defaults to 500 ms.
         #[must_use]
         pub fn settle(mut self, settle: Duration) -> Self {
-            self.task.settle = settle;
+            self.spec.settle = settle;
             self
         }
 
@@ -299,7 +299,7 @@ macro_rules! task_settings {
         /// participants are eligible.
         #[must_use]
         pub fn placement(mut self, placement: Placement) -> Self {
-            placement.apply_to(&mut self.task.policy);
+            placement.apply_to(&mut self.spec.policy);
             self
         }
 
@@ -307,8 +307,8 @@ macro_rules! task_settings {
         /// without throttling until shares are even.
         #[must_use]
         pub fn rebalance(mut self, rebalance: Rebalance) -> Self {
-            self.task.policy.rebalance = rebalance.rules();
-            self.task.has_explicit_rebalance = true;
+            self.spec.policy.rebalance = rebalance.rules();
+            self.spec.has_explicit_rebalance = true;
             self
         }
 
@@ -316,7 +316,7 @@ macro_rules! task_settings {
         /// Defaults to 100.
         #[must_use]
         pub fn weight(mut self, weight: u32) -> Self {
-            self.task.participant.weight = weight.clamp(1, MAX_WEIGHT);
+            self.spec.participant.weight = weight.clamp(1, MAX_WEIGHT);
             self
         }
 
@@ -325,7 +325,7 @@ macro_rules! task_settings {
         #[must_use]
         pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
             let (key, value) = (key.into().into_bytes(), value.into().into_bytes());
-            self.task.participant.labels.insert(key, value);
+            self.spec.participant.labels.insert(key, value);
             self
         }
 
@@ -333,7 +333,7 @@ macro_rules! task_settings {
         /// releases all slots and [rejoins](Self::rejoin) later. Defaults to 3 in 5 seconds.
         #[must_use]
         pub fn restarts(mut self, restarts: u32, period: Duration) -> Self {
-            self.task.restarts = (restarts, period);
+            self.spec.restarts = (restarts, period);
             self
         }
 
@@ -342,17 +342,17 @@ macro_rules! task_settings {
         /// after an operator's drain.
         #[must_use]
         pub fn rejoin(mut self, rejoin: bool) -> Self {
-            self.task.rejoins = rejoin;
+            self.spec.rejoins = rejoin;
             self
         }
 
         /// Returns an admin handle for moving and draining work, usable from any node.
         pub fn operator(&self) -> Operator {
-            Operator::new(self.task.clone())
+            Operator::new(self.spec.clone())
         }
     };
 }
-pub(crate) use task_settings;
+pub(crate) use spec_setters;
 
 /// An admin handle for a ring or pool. From any node, it can move, drain and reweight work on all
 /// participants, including BEAM nodes. Each request changes the metadata that a participant
@@ -360,7 +360,7 @@ pub(crate) use task_settings;
 /// and ends when the application stops it.
 #[derive(Clone)]
 pub struct Operator {
-    task: Task,
+    spec: Spec,
 }
 
 /// A participant in a ring or pool.
@@ -374,13 +374,13 @@ pub struct Participation {
 }
 
 impl Operator {
-    pub(crate) fn new(task: Task) -> Self {
-        Self { task }
+    pub(crate) fn new(spec: Spec) -> Self {
+        Self { spec }
     }
 
     /// Returns the known participants, sorted by node name. Reads a local table without blocking.
     pub fn participants(&self) -> Vec<Participation> {
-        let mut participations = self.task.participations();
+        let mut participations = self.spec.participations();
         participations.sort_by(|a, b| a.pid.node.as_str().cmp(b.pid.node.as_str()));
         participations
     }
@@ -408,7 +408,7 @@ impl Operator {
     async fn unpin_except(&self, slot: u32, except: Option<&Pid>) -> Result<(), OperatorError> {
         // A failure on one node must not prevent the request from reaching the others.
         let mut result = Ok(());
-        for Participation { pid, participant } in self.task.participations() {
+        for Participation { pid, participant } in self.spec.participations() {
             if Some(&pid) != except && participant.pinned.contains(&(slot as usize)) {
                 result = result.and(
                     self.send_request(&pid, &AdminRequest::Unpin(slot as usize))
@@ -464,7 +464,7 @@ impl Operator {
     /// also move to preferred nodes.
     pub async fn rebalance(&self) -> Result<(), OperatorError> {
         let mut result = Ok(());
-        for Participation { pid, .. } in self.task.participations() {
+        for Participation { pid, .. } in self.spec.participations() {
             result = result.and(self.send_request(&pid, &AdminRequest::Rebalance).await);
         }
         result
@@ -472,13 +472,13 @@ impl Operator {
 
     async fn participant_on(&self, node: &str) -> Result<Participation, OperatorError> {
         let find = || {
-            let mut participations = self.task.participations().into_iter();
+            let mut participations = self.spec.participations().into_iter();
             participations.find(|entry| entry.pid.node.as_str() == node)
         };
         let visible = async {
             loop {
                 match find() {
-                    None if self.task.cluster.member(node).is_some() => {
+                    None if self.spec.cluster.member(node).is_some() => {
                         sleep(PARTICIPANT_POLL).await
                     }
                     found => return found,
@@ -510,7 +510,7 @@ impl Operator {
         request: &AdminRequest,
         timeout: Duration,
     ) -> Result<(), OperatorError> {
-        let node = self.task.node();
+        let node = self.spec.node();
         let reply = node.call_term(pid, request.to_term(), timeout).await?;
         if reply.is_atom("ok") {
             return Ok(());
@@ -527,7 +527,7 @@ impl Operator {
 impl fmt::Debug for Operator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Operator")
-            .field("of", &self.task.group())
+            .field("of", &self.spec.group())
             .finish_non_exhaustive()
     }
 }

@@ -25,17 +25,17 @@ impl Shared {
         self: &Arc<Self>,
         commands: watch::Receiver<Command>,
     ) -> (Handoff, Option<Term>) {
-        let task = &self.context.partitions.settings.task;
+        let ring_spec = &self.context.partitions.settings.ring_spec;
         let mode = || match *commands.borrow() {
             Command::Drain(mode) => mode,
             _ => Mode::Drain,
         };
-        if mode() == Mode::Optional && links::may_reach_child(task.node(), self.server.pid()) {
+        if mode() == Mode::Optional && links::may_reach_child(ring_spec.node(), self.server.pid()) {
             return (Handoff::Kept, None);
         }
         let settings = Settings {
             has_state: self.handoff.is_some(),
-            timeout: task.stall_timeout(),
+            timeout: ring_spec.stall_timeout(),
             exit_timeout: core_duration(self.shutdown_timeout()),
         };
         let taken = Mutex::new(None);
@@ -43,7 +43,7 @@ impl Shared {
         let on_progress = || self.report(Event::Progress(self.id.clone()), None);
         let take_state = async || {
             // Encoding may block, and must not keep the release from declining or giving up.
-            let encoding = task
+            let encoding = ring_spec
                 .node()
                 .runtime()
                 .work(caught(Arc::clone(self).take_state()));
@@ -78,8 +78,8 @@ impl Shared {
         };
         let lost = Loss::Casts(self.gate.take_shed() + queued);
         let id = Name::from_bytes_unchecked(&self.id);
-        let child = format_args!("the child {id} of the {}", task.label());
-        (task.node().losses()).report(child, lost, loss::Cause::Shutdown);
+        let child = format_args!("the child {id} of the {}", ring_spec.label());
+        (ring_spec.node().losses()).report(child, lost, loss::Cause::Shutdown);
         match (action, taken.lock().take()) {
             (Action::Resume, _) => (Handoff::Kept, None),
             (Action::GiveUp, Some(Err(reason))) => (Handoff::Failed, Some(reason)),

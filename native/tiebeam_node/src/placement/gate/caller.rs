@@ -15,7 +15,7 @@ use crate::node::error::{CallError, SendError};
 use crate::node::gen_server::{is_serving, serving};
 use crate::placement::call_span::CallSpan;
 use crate::placement::failover;
-use crate::placement::task::{Task, TaskKind};
+use crate::placement::spec::{Spec, SpecKind};
 use crate::term::name::Name;
 use crate::util::paused_clock::pace;
 use crate::util::time::{deadline_in, std_duration};
@@ -107,7 +107,7 @@ impl From<Registration> for Target {
 /// Returns the reply for [`Node::read_reply`], or `None` if no server accepted the request within
 /// the timeout.
 pub(crate) async fn send<E, F>(
-    task: &Task,
+    spec: &Spec,
     (kind, request): (Kind, Term),
     timeout: Duration,
     find: impl FnMut() -> F,
@@ -117,15 +117,15 @@ where
     E: From<CallError> + Display,
     F: Future<Output = Result<Option<Target>, E>>,
 {
-    let pattern = match task.kind {
-        TaskKind::Ring => "ring",
-        TaskKind::Supervisor => "dynamic_supervisor",
-        TaskKind::Pool => "pool",
-        TaskKind::Singleton => "singleton",
+    let pattern = match spec.kind {
+        SpecKind::Ring => "ring",
+        SpecKind::Supervisor => "dynamic_supervisor",
+        SpecKind::Pool => "pool",
+        SpecKind::Singleton => "singleton",
     };
-    let span = (kind == Kind::Call).then(|| CallSpan::new(pattern, &task.name));
+    let span = (kind == Kind::Call).then(|| CallSpan::new(pattern, &spec.name));
     let span = span.as_ref();
-    let result = retry(task, (kind, request), timeout, span, find, has_successor).await;
+    let result = retry(spec, (kind, request), timeout, span, find, has_successor).await;
     match (span, &result) {
         (Some(span), Ok(None)) => span.failed(&"no server accepted the call within the timeout"),
         (Some(span), Err(error)) => span.failed(error),
@@ -135,7 +135,7 @@ where
 }
 
 async fn retry<E, F>(
-    task: &Task,
+    spec: &Spec,
     (kind, request): (Kind, Term),
     timeout: Duration,
     span: Option<&CallSpan>,
@@ -146,7 +146,7 @@ where
     E: From<CallError>,
     F: Future<Output = Result<Option<Target>, E>>,
 {
-    let cluster = &task.cluster;
+    let cluster = &spec.cluster;
     let _pace = pace();
     let (deadline, mut attempt) = (deadline_in(timeout), 0_u32);
     loop {

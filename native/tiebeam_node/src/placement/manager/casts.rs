@@ -15,7 +15,7 @@ use super::runners::{Runner, Runners};
 use crate::cluster::membership::suspects;
 use crate::placement::queue::{Cast, Cause, DroppedCasts};
 use crate::placement::request::PASSES_CASTS;
-use crate::placement::task::{Task, TaskKind};
+use crate::placement::spec::{Spec, SpecKind};
 use crate::util::time::{core_duration, core_instant, std_duration};
 
 /// The casts of one partition. Those that a previous owner had accepted come first.
@@ -32,7 +32,7 @@ struct Fetch {
 }
 
 pub(super) struct Casts {
-    task: Arc<Task>,
+    spec: Arc<Spec>,
     own: Pid,
     dropped: Arc<DroppedCasts>,
     /// No entry is empty.
@@ -65,9 +65,9 @@ fn age(since: Instant) -> tiebeam_core::Duration {
 }
 
 impl Casts {
-    pub(super) fn new(task: Arc<Task>, own: Pid, dropped: Arc<DroppedCasts>) -> Self {
+    pub(super) fn new(spec: Arc<Spec>, own: Pid, dropped: Arc<DroppedCasts>) -> Self {
         Self {
-            task,
+            spec,
             own,
             dropped,
             held: BTreeMap::new(),
@@ -95,7 +95,7 @@ impl Casts {
     /// Asks the peers for the casts of a slot. Senders see the grant even if no runner follows, and
     /// their casts must not overtake those.
     pub(super) fn granted(&mut self, slot: u32, runners: &Runners) {
-        if !self.task.kind.has_partitions() {
+        if !self.spec.kind.has_partitions() {
             return;
         }
         self.lost.remove(&slot);
@@ -155,7 +155,7 @@ impl Casts {
     }
 
     fn pass_on_or_hold(&mut self, slot: u32, cast: Cast) {
-        if slot >= self.task.slots {
+        if slot >= self.spec.slots {
             self.dropped.add(Cause::Misrouted, 1);
         } else if !self.claimed.contains_key(&slot)
             && !self.held.contains_key(&slot)
@@ -236,13 +236,13 @@ impl Casts {
 
     /// Returns the managers that can be expected to reply.
     fn peers(&self) -> Vec<Pid> {
-        let node = self.task.node();
-        let suspects = suspects(&self.task.cluster.members());
+        let node = self.spec.node();
+        let suspects = suspects(&self.spec.cluster.members());
         let is_responsive = |pid: &Pid| {
             node.router().connection(&pid.node).is_some()
                 && suspects.iter().all(|it| it.as_str() != pid.node.as_str())
         };
-        let peers = self.task.participant_metadata();
+        let peers = self.spec.participant_metadata();
         let peers = peers.filter(|(_, meta)| meta.get_atom(PASSES_CASTS).is_some());
         peers.map(|(pid, _)| pid).filter(is_responsive).collect()
     }
@@ -250,7 +250,7 @@ impl Casts {
     fn ask(&self, slot: u32, peer: &Pid) -> (Exchange, Instant) {
         let request = Term::tuple([Term::atom("ring_fetch"), slot.into(), (&self.own).into()]);
         // The timeout covers a failure.
-        let _ = self.task.node().cast_term(peer, request);
+        let _ = self.spec.node().cast_term(peer, request);
         (Exchange::Asked, Instant::now())
     }
 
@@ -305,19 +305,19 @@ impl Casts {
             batch.into(),
             (!has_runner && self.held.contains_key(&slot)).into(),
         ]);
-        if self.task.node().cast_term(owner, reply).is_err() {
+        if self.spec.node().cast_term(owner, reply).is_err() {
             self.dropped.add(Cause::Unreachable, count);
         }
     }
 
     fn remote_owner(&self, slot: u32) -> Option<Pid> {
-        let owner = self.task.holder(slot)?.pid;
-        (owner.node != *self.task.node().name()).then_some(owner)
+        let owner = self.spec.holder(slot)?.pid;
+        (owner.node != *self.spec.node().name()).then_some(owner)
     }
 
     fn connected_owner(&self, slot: u32) -> Option<Pid> {
         let owner = self.remote_owner(slot);
-        owner.filter(|owner| self.task.is_connected(&owner.node))
+        owner.filter(|owner| self.spec.is_connected(&owner.node))
     }
 
     fn forward(&self, slot: u32, owner: &Pid, casts: impl IntoIterator<Item = Cast>) {
@@ -327,7 +327,7 @@ impl Casts {
         for cast in casts {
             let [key, request] = cast.into_terms();
             let message = Term::tuple([Term::atom("ring_cast"), slot.into(), key, request]);
-            if self.task.node().cast_term(owner, message).is_err() {
+            if self.spec.node().cast_term(owner, message).is_err() {
                 self.dropped.add(Cause::Unreachable, 1);
             }
         }
@@ -378,9 +378,9 @@ impl Casts {
         let times = self.last_cast.zip(self.draining_since);
         let have_ceased =
             times.is_none_or(|(cast, since)| casts::have_ceased(age(cast), age(since)));
-        self.task.kind == TaskKind::Ring
+        self.spec.kind == SpecKind::Ring
             && (self.is_fetching(slot) || !have_ceased)
-            && !self.task.has_successor()
+            && !self.spec.has_successor()
     }
 
     pub(super) fn expect_casts(&mut self) {
@@ -389,7 +389,7 @@ impl Casts {
 
     /// Decides what a manager does that has released all slots.
     pub(super) fn exit(&mut self, plan: StopPlan) -> Exit {
-        let can_reclaim = self.fetches.is_empty() && self.task.cluster.leader().current().is_some();
+        let can_reclaim = self.fetches.is_empty() && self.spec.cluster.leader().current().is_some();
         let leftover = if can_reclaim && self.ownerless().next().is_some() {
             Leftover::Ownerless
         } else if !self.held.is_empty() || !self.fetches.is_empty() {
@@ -407,13 +407,13 @@ impl Casts {
         let now = core_instant(since.elapsed());
         let stopping = Stopping {
             leftover,
-            has_successor: self.task.has_successor(),
+            has_successor: self.spec.has_successor(),
             has_reclaimed,
             waited: age(*since),
             is_overdue: now >= progress.deadline(),
         };
         if stopping.is_overdue && !self.held.is_empty() {
-            self.task.record_stall(progress.clone().stalled(now));
+            self.spec.record_stall(progress.clone().stalled(now));
         }
         stopping.exit()
     }
@@ -425,7 +425,7 @@ impl Casts {
 
     /// A supervisor's partition would start its children again.
     fn reclaimable(&self) -> impl Iterator<Item = u32> {
-        let is_ring = self.task.kind == TaskKind::Ring;
+        let is_ring = self.spec.kind == SpecKind::Ring;
         (self.ownerless()).filter(move |slot| is_ring && !self.spent.contains(slot))
     }
 

@@ -16,10 +16,10 @@ use crate::node::process::Process;
 use crate::placement::crash_loops::CrashLoops;
 use crate::placement::restart::{Child, Supervised};
 use crate::placement::runner::Work;
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::util::deferred_log;
 
-impl Task {
+impl Spec {
     /// Starts this node's manager. `work` is called again for each restart.
     pub(crate) fn start<W: Work>(
         &self,
@@ -31,11 +31,11 @@ impl Task {
         if self.needs_claims() && !self.claims.is_participant() {
             return Err(LeadershipError::NoGroup);
         }
-        let task = Arc::new(self.clone());
-        let placeholder = Placeholder::new(Arc::clone(&task));
+        let spec = Arc::new(self.clone());
+        let placeholder = Placeholder::new(Arc::clone(&spec));
         let child = ManagerChild {
-            crash_loops: CrashLoops::new(Arc::clone(&task)),
-            task,
+            crash_loops: CrashLoops::new(Arc::clone(&spec)),
+            spec,
             work,
             placeholder,
         };
@@ -44,7 +44,7 @@ impl Task {
 }
 
 struct ManagerChild<F> {
-    task: Arc<Task>,
+    spec: Arc<Spec>,
     work: F,
     placeholder: Placeholder,
     crash_loops: Arc<CrashLoops>,
@@ -56,14 +56,14 @@ struct Channel {
     is_moving: watch::Receiver<bool>,
 }
 
-impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for ManagerChild<F> {
+impl<W: Work, F: Fn(&Spec) -> W + Send + 'static> Child for ManagerChild<F> {
     type Channel = Channel;
 
     fn spawn(&self) -> Result<Process, LeadershipError> {
-        let (task, node) = (&self.task, self.task.node());
-        if !task.is_singleton() || task.is_eventual() {
-            task.group().check().map_err(LeadershipError::Name)?;
-            if let Some(pid) = running_manager(task) {
+        let (spec, node) = (&self.spec, self.spec.node());
+        if !spec.is_singleton() || spec.is_eventual() {
+            spec.group().check().map_err(LeadershipError::Name)?;
+            if let Some(pid) = running_manager(spec) {
                 return Err(LeadershipError::AlreadyStarted { pid });
             }
         }
@@ -71,9 +71,9 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for ManagerChild<F> {
     }
 
     fn run(&self, process: Process) -> Result<Channel, LeadershipError> {
-        let work = (self.work)(&self.task);
+        let work = (self.work)(&self.spec);
         let manager = Manager::new(
-            Arc::clone(&self.task),
+            Arc::clone(&self.spec),
             work,
             self.placeholder.clone(),
             Arc::clone(&self.crash_loops),
@@ -87,7 +87,7 @@ impl<W: Work, F: Fn(&Task) -> W + Send + 'static> Child for ManagerChild<F> {
             let instance = Box::pin(manager.run(process, receiver));
             deferred_log::scope(Box::pin(placeholder.around(instance)))
         };
-        self.task.node().run(process, run);
+        self.spec.node().run(process, run);
         Ok(Channel {
             commands,
             is_moving,

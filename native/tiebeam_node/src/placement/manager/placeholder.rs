@@ -12,7 +12,7 @@ use crate::node::process::{Process, Signal};
 use crate::placement::request::{PASSES_CASTS, tagged_error};
 use crate::placement::ring::serve_discard;
 use crate::placement::settings::AdminRequestTerm;
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::util::sync::Mutex;
 
 /// The metadata key that distinguishes a placeholder from a manager.
@@ -24,7 +24,7 @@ const ENTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps the properties with which the manager's next instance starts.
 #[derive(Clone)]
 pub(super) struct Placeholder {
-    task: Arc<Task>,
+    spec: Arc<Spec>,
     next: Arc<Mutex<Participant>>,
     /// It is listed from before one instance exits until the next is listed, because an operator
     /// who drains a whole node would miss a manager that is absent for a moment.
@@ -32,11 +32,11 @@ pub(super) struct Placeholder {
 }
 
 impl Placeholder {
-    pub(super) fn new(task: Arc<Task>) -> Self {
-        let next = Arc::new(Mutex::new(task.participant.clone()));
+    pub(super) fn new(spec: Arc<Spec>) -> Self {
+        let next = Arc::new(Mutex::new(spec.participant.clone()));
         let process = Arc::default();
         Self {
-            task,
+            spec,
             next,
             process,
         }
@@ -60,7 +60,7 @@ impl Placeholder {
         AdminRequest::Pin(slot).change(&mut self.next.lock());
     }
 
-    /// Runs an instance in the placeholder's place. If it fails, the placeholder is listed before it exits.
+    /// Runs an instance of the manager. If it fails, the placeholder is listed before it exits.
     pub(super) async fn around(
         self,
         mut instance: impl Future<Output = Result<(), Term>> + Unpin,
@@ -70,7 +70,7 @@ impl Placeholder {
             result = &mut instance => result,
             _ = self.leave() => instance.await,
         };
-        if result.is_err() && self.task.rejoins {
+        if result.is_err() && self.spec.rejoins {
             let _ = timeout(ENTER_TIMEOUT, self.enter()).await;
         }
         result
@@ -79,8 +79,8 @@ impl Placeholder {
     /// Lists the placeholder, whose requests wait for [`Self::run`].
     async fn enter(&self) -> Option<()> {
         let mut process = self.process.lock().await;
-        if process.is_none() && !self.task.is_singleton() {
-            let new = process.insert(self.task.node().spawn_anonymous().ok()?);
+        if process.is_none() && !self.spec.is_singleton() {
+            let new = process.insert(self.spec.node().spawn_anonymous().ok()?);
             new.refuse_system_messages();
             self.publish(new.pid().clone(), &self.participant()).await?;
         }
@@ -90,9 +90,9 @@ impl Placeholder {
     /// Passes the remaining requests to a new instance once that is listed, and exits.
     async fn leave(&self) -> Option<()> {
         let mut process = self.process.lock().await.take()?;
-        let mut updates = self.task.updates();
+        let mut updates = self.spec.updates();
         let instance = loop {
-            match running_manager(&self.task) {
+            match running_manager(&self.spec) {
                 Some(instance) => break instance,
                 None => updates.changed().await,
             }
@@ -101,7 +101,7 @@ impl Placeholder {
             if let Signal::Call(call) = signal {
                 let (request, from) = call.into_parts();
                 let call = Term::tuple([Term::atom("$gen_call"), from.to_term(), request]);
-                self.task.node().send(&instance, call).ok()?;
+                self.spec.node().send(&instance, call).ok()?;
             }
         }
         Some(())
@@ -112,14 +112,14 @@ impl Placeholder {
             draining: true,
             ..next.clone()
         };
-        let mut task = Task::clone(&self.task);
+        let mut spec = Spec::clone(&self.spec);
         // New owners would wait for its reply.
-        task.meta.retain(|(key, _)| *key != PASSES_CASTS);
-        let mut meta = task.metadata(&draining);
+        spec.meta.retain(|(key, _)| *key != PASSES_CASTS);
+        let mut meta = spec.metadata(&draining);
         meta.insert(Term::atom(RESTARTING), Term::atom("true"));
-        let groups = self.task.cluster.groups();
+        let groups = self.spec.cluster.groups();
         groups
-            .join_term(self.task.group(), &pid, &meta.into())
+            .join_term(self.spec.group(), &pid, &meta.into())
             .await
             .ok()
     }
@@ -128,12 +128,12 @@ impl Placeholder {
     /// application starts a manager itself, or the node stops.
     pub(super) async fn run(self) -> Option<()> {
         self.enter().await?;
-        let task = &self.task;
+        let spec = &self.spec;
         let mut listed = self.process.lock().await;
         let process = listed.as_mut()?;
-        let mut updates = task.updates();
+        let mut updates = spec.updates();
         let mut published = None;
-        while running_manager(task).is_none() {
+        while running_manager(spec).is_none() {
             let next = self.participant();
             if published.as_ref() != Some(&next) {
                 self.publish(process.pid().clone(), published.insert(next))
@@ -145,7 +145,7 @@ impl Placeholder {
             };
             if let Signal::Call(call) = signal {
                 let (request, from) = call.into_parts();
-                let Some(from) = serve_discard(task, &request, from) else {
+                let Some(from) = serve_discard(spec, &request, from) else {
                     continue;
                 };
                 // The caller may be gone.
@@ -161,15 +161,15 @@ impl Placeholder {
 }
 
 /// Returns this node's manager, unless it is a placeholder.
-pub(super) fn running_manager(task: &Task) -> Option<Pid> {
+pub(super) fn running_manager(spec: &Spec) -> Option<Pid> {
     let is_placeholder = |meta: Term| {
         meta.as_map()
             .is_some_and(|it| it.get_atom(RESTARTING).is_some())
     };
-    let members = task.cluster.groups().local_members(task.group());
+    let members = spec.cluster.groups().local_members(spec.group());
     members
         .into_iter()
         .filter(|member| !member.meta_term().is_ok_and(is_placeholder))
         .map(|member| member.pid)
-        .find(|pid| task.node().is_process_alive(pid))
+        .find(|pid| spec.node().is_process_alive(pid))
 }

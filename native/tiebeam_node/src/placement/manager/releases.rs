@@ -10,7 +10,7 @@ use super::Manager;
 use super::linger::linger;
 use crate::node::process::{Process, Signal};
 use crate::placement::runner::{ReleaseReason, RunnerControl, Work};
-use crate::placement::task::TaskKind;
+use crate::placement::spec::SpecKind;
 
 impl<W: Work> Manager<W> {
     fn stop_began(&mut self) -> Instant {
@@ -19,7 +19,7 @@ impl<W: Work> Manager<W> {
 
     fn stop_plan(&mut self) -> StopPlan {
         let began = self.stop_began();
-        self.task.stop_plan(began)
+        self.spec.stop_plan(began)
     }
 
     /// Stops this manager, alone or with its node.
@@ -70,7 +70,7 @@ impl<W: Work> Manager<W> {
         let began = self.stop_began();
         self.runners.release_detached(Some(began));
         // Senders will see the grant of a pending claim.
-        if self.task.kind == TaskKind::Ring && self.reconciler.is_moving() {
+        if self.spec.kind == SpecKind::Ring && self.reconciler.is_moving() {
             self.casts.expect_casts();
         }
     }
@@ -81,7 +81,7 @@ impl<W: Work> Manager<W> {
             return;
         }
         // They would wait for an owner that can no longer come, whereas this node can reclaim.
-        for cast in self.work.take_stranded_casts(&self.task) {
+        for cast in self.work.take_stranded_casts(&self.spec) {
             self.receive(Signal::Cast(cast));
         }
         let plan = self.stop_plan();
@@ -110,8 +110,8 @@ impl<W: Work> Manager<W> {
     pub(super) async fn await_late_requests(&mut self, process: &mut Process, own: &Pid) {
         self.work.stopped();
         self.runners.clear();
-        let node = self.task.node().clone();
-        let is_ring = self.task.kind.has_partitions();
+        let node = self.spec.node().clone();
+        let is_ring = self.spec.kind.has_partitions();
         let has_peers = || !node.router().connections().is_empty();
         linger(process, is_ring, has_peers, |it| _ = self.receive(it)).await;
         self.stopped = false;

@@ -26,7 +26,7 @@ impl<W: Work> Manager<W> {
         request: AdminRequest,
         caller: Option<Caller>,
     ) -> Event {
-        let is_final = matches!(caller, Some(Caller::Handle(_))) || self.task.ends_drained();
+        let is_final = matches!(caller, Some(Caller::Handle(_))) || self.spec.ends_drained();
         if request == AdminRequest::Drain && is_final {
             self.is_drained = true;
             self.reconciler.end_when_drained();
@@ -38,7 +38,7 @@ impl<W: Work> Manager<W> {
         let call = self.calls;
         let request = match request {
             // The caller cannot know the node-local token.
-            AdminRequest::StepDown(_) if self.task.is_eventual() => {
+            AdminRequest::StepDown(_) if self.spec.is_eventual() => {
                 AdminRequest::StepDown(self.registered)
             }
             request => request,
@@ -51,7 +51,7 @@ impl<W: Work> Manager<W> {
     /// a peer's message about such casts, or an admin request for the reconciler.
     pub(super) fn receive(&mut self, signal: Signal) -> Option<Event> {
         let (tag, request, from) = match signal {
-            signal if self.task.is_eventual() && eventual::is_name_lost(&signal) => {
+            signal if self.spec.is_eventual() && eventual::is_name_lost(&signal) => {
                 let (slot, token) = (0, self.registered);
                 return Some(Event::Lost { slot, token });
             }
@@ -76,7 +76,7 @@ impl<W: Work> Manager<W> {
                         return None;
                     }
                     None => {
-                        let from = serve_discard(&self.task, &request, from)?;
+                        let from = serve_discard(&self.spec, &request, from)?;
                         ("ring_call", request, Some(from))
                     }
                 }
@@ -110,7 +110,7 @@ impl<W: Work> Manager<W> {
         };
         let runner = self.runners.get(slot as usize);
         let Some(runner) = runner.filter(|_| !self.casts.is_fetching(slot)) else {
-            let holder = self.task.holder(slot);
+            let holder = self.spec.holder(slot);
             let node = holder.map(|holder| Term::from(holder.pid.node));
             return Some((from, not_owner(node)));
         };

@@ -10,7 +10,7 @@ use crate::placement::crash_loops::CrashLoops;
 use crate::placement::lease::Lease;
 use crate::placement::queue::{self, Backlog, DroppedCasts};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, RunnerId, Slot};
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::setup::Limits;
 
 /// A handle to a runner. Dropping it revokes the lease, which suspends any remaining work.
@@ -68,13 +68,13 @@ pub(super) struct Runners {
 }
 
 impl Runners {
-    pub(super) fn new(task: &Task, crash_loops: Arc<CrashLoops>) -> Self {
-        let (reporter, reports) = mpsc::channel(task.slots as usize);
+    pub(super) fn new(spec: &Spec, crash_loops: Arc<CrashLoops>) -> Self {
+        let (reporter, reports) = mpsc::channel(spec.slots as usize);
         Self {
             attached: BTreeMap::new(),
             detached: BTreeMap::new(),
             started: 0,
-            dropped_casts: DroppedCasts::new(task.name.clone(), task.node().losses()),
+            dropped_casts: DroppedCasts::new(spec.name.clone(), spec.node().losses()),
             crash_loops,
             reporter,
             reports,

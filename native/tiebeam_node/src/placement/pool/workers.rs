@@ -21,7 +21,7 @@ use crate::placement::lease::Lease;
 use crate::placement::links;
 use crate::placement::release::Watcher;
 use crate::placement::runner::{ReleaseReason, Slot, Work};
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 use crate::util::log::warn;
 use crate::util::sync::{Mutex, MutexGuard};
@@ -29,7 +29,7 @@ use crate::util::time::{core_duration, std_duration};
 
 /// The `Work` implementation for pools: the local workers, by slot.
 pub(crate) struct Workers<F> {
-    task: Task,
+    spec: Spec,
     /// The process group in which callers find the workers.
     group: Name,
     worker: Arc<F>,
@@ -63,9 +63,9 @@ impl Worker {
 }
 
 impl<F> Workers<F> {
-    pub(crate) fn new(task: &Task, group: Name, worker: Arc<F>) -> Self {
+    pub(crate) fn new(spec: &Spec, group: Name, worker: Arc<F>) -> Self {
         Self {
-            task: task.clone(),
+            spec: spec.clone(),
             group,
             worker,
             running: Mutex::default(),
@@ -75,20 +75,20 @@ impl<F> Workers<F> {
     /// Accounts for the casts that a worker leaves. Those of a pool's worker that was killed for its
     /// lease go to the next one.
     fn pass_on(&self, lease: Arc<Lease>, gate: Arc<Gate>) -> impl FnOnce(Vec<Term>) + use<F> {
-        let task = self.task.clone();
+        let spec = self.spec.clone();
         move |mut casts| {
             let cause = match lease.current() {
                 _ if gate.is_shedding() => Cause::Shutdown,
                 None => Cause::LeaseLost,
                 Some(_) => Cause::Crash,
             };
-            if cause == Cause::LeaseLost && !task.is_singleton() && !casts.is_empty() {
-                let pool = ClusterPool::new(task.clone());
+            if cause == Cause::LeaseLost && !spec.is_singleton() && !casts.is_empty() {
+                let pool = ClusterPool::new(spec.clone());
                 casts.retain(|cast| pool.cast_term(Route::LocalFirst, cast.clone()).is_err());
             }
             let lost = Loss::Casts(casts.len() + gate.take_shed());
-            let work = format_args!("the {}", task.label());
-            task.node().losses().report(work, lost, cause);
+            let work = format_args!("the {}", spec.label());
+            spec.node().losses().report(work, lost, cause);
         }
     }
 
@@ -102,8 +102,8 @@ where
     S: GenServer,
     F: Fn(Option<Token>) -> S + Send + Sync + 'static,
 {
-    async fn run(self: Arc<Self>, slot: Slot, task: Arc<Task>) -> Result<(), Term> {
-        callbacks::run(&self, slot, &task).await
+    async fn run(self: Arc<Self>, slot: Slot, spec: Arc<Spec>) -> Result<(), Term> {
+        callbacks::run(&self, slot, &spec).await
     }
 }
 
@@ -114,7 +114,7 @@ where
 {
     async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
         let token = lease.token();
-        let (node, local) = (self.task.node(), self.task.sharing == Sharing::Local);
+        let (node, local) = (self.spec.node(), self.spec.sharing == Sharing::Local);
         let mut meta = Map::new();
         if !local {
             meta.insert(Term::atom("slot"), Term::from(slot));
@@ -127,7 +127,7 @@ where
         let gate = Arc::default();
         process.on_unhandled_casts(self.pass_on(Arc::clone(lease), Arc::clone(&gate)));
         let mut server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
-        server.has_replicas = !self.task.is_singleton();
+        server.has_replicas = !self.spec.is_singleton();
         let (startup, started) = Startup::new(None, None);
         let (work, id) = (self.group.clone(), None);
         let server = ServerProcess::run(process, lease, |process| {
@@ -136,9 +136,9 @@ where
         // From here on the worker is killed if this future is dropped.
         let worker = Arc::new(Worker { server, gate });
         started.wait().await.map_err(|error| reason(&error))?;
-        let (cluster, group, pid) = (&self.task.cluster, self.group.clone(), worker.server.pid());
+        let (cluster, group, pid) = (&self.spec.cluster, self.group.clone(), worker.server.pid());
         let meta = gate::publish(meta, pid);
-        let joined = match self.task.is_singleton() {
+        let joined = match self.spec.is_singleton() {
             true => cluster.groups().join_term(group, pid, &meta).await,
             false => cluster.offers().add(group, pid, meta, !local).await,
         };
@@ -163,17 +163,17 @@ where
         let Some(worker) = worker.filter(|it| !it.server.is_suspended_without_messages()) else {
             return watcher.report(Event::Finished);
         };
-        let task = &self.task;
-        if task.is_singleton() {
+        let spec = &self.spec;
+        if spec.is_singleton() {
             worker.drain(watcher).await;
             return;
         }
         // Callers must still find the only worker while it awaits a slow reply.
-        let is_alone = task.cluster.group_members(&self.group).len() <= 1;
+        let is_alone = spec.cluster.group_members(&self.group).len() <= 1;
         if is_alone && worker.gate.owes_replies() && !worker.drain(watcher).await {
             return;
         }
-        let offers = task.cluster.offers();
+        let offers = spec.cluster.offers();
         // If this fails, the worker still leaves the group when it exits.
         let _ = offers.remove(self.group.clone(), worker.server.pid()).await;
         worker.await_late_casts().await;
@@ -192,12 +192,12 @@ where
             }
             if worker.gate.owes_replies() {
                 warn!(
-                    task = %self.task.group(),
+                    task = %self.spec.group(),
                     "stopping a server that has not replied to deferred calls, which fail"
                 );
             }
-            let (node, server) = (self.task.node(), &worker.server);
-            links::warn(node, server.pid(), self.task.release_timeout).await;
+            let (node, server) = (self.spec.node(), &worker.server);
+            links::warn(node, server.pid(), self.spec.release_timeout).await;
             // The `sys:terminate/2` message, which is handled after all earlier messages.
             let end = Term::tuple([Term::atom("terminate"), Term::atom("shutdown")]);
             server.system_request(end).await;

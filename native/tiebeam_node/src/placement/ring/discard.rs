@@ -16,7 +16,7 @@ use crate::cluster::raft::LeadershipError;
 use crate::node::error::CallError;
 use crate::node::process::ReplyTo;
 use crate::placement::request::not_owner;
-use crate::placement::task::{Task, TaskKind};
+use crate::placement::spec::{Spec, SpecKind};
 use crate::term::name::Name;
 use crate::util::sync::Mutex;
 
@@ -103,8 +103,8 @@ impl Ring {
     /// # Cancel safety
     /// Once polled, the state may be deleted even if the future is dropped.
     pub async fn discard_state(&self, partition: u32) -> Result<(), DiscardError> {
-        let kv = self.task.cluster.kv();
-        let rows = kv.list(store::prefix(&self.task.name, partition)).await?;
+        let kv = self.spec.cluster.kv();
+        let rows = kv.list(store::prefix(&self.spec.name, partition)).await?;
         let confirmed = timeout(OWNER_TIMEOUT, self.confirm_down(partition)).await;
         confirmed.unwrap_or(Err(DiscardError::NoOwner))?;
         for row in &rows {
@@ -119,7 +119,7 @@ impl Ring {
     async fn confirm_down(&self, partition: u32) -> Result<(), DiscardError> {
         let request = Term::tuple([Term::atom(REQUEST), partition.into()]);
         while self.routing_count().is_some_and(|count| partition < count) {
-            let node = self.task.node();
+            let node = self.spec.node();
             let reply = match self.owner(partition) {
                 Some(owner) => (node.call_term(&owner.pid, request.clone(), OWNER_TIMEOUT)).await,
                 None => Err(CallError::NoProcess),
@@ -143,15 +143,15 @@ impl Ring {
 }
 
 /// Serves `{discard, Id}` in the background. Returns the caller of any other request.
-pub(crate) fn serve_discard(task: &Task, request: &Term, from: ReplyTo) -> Option<ReplyTo> {
+pub(crate) fn serve_discard(spec: &Spec, request: &Term, from: ReplyTo) -> Option<ReplyTo> {
     let id = match request.as_tuple() {
-        Some([tag, id]) if tag.is_atom("discard") && task.kind.has_partitions() => id.clone(),
+        Some([tag, id]) if tag.is_atom("discard") && spec.kind.has_partitions() => id.clone(),
         _ => return Some(from),
     };
-    let ring = Ring::new(task.clone());
-    task.node().runtime().services().spawn(async move {
-        let result = match ring.task.kind {
-            TaskKind::Supervisor => discard_child(&ring, id).await,
+    let ring = Ring::new(spec.clone());
+    spec.node().runtime().services().spawn(async move {
+        let result = match ring.spec.kind {
+            SpecKind::Supervisor => discard_child(&ring, id).await,
             _ => discard_partition(&ring, &id).await,
         };
         // The caller may be gone.

@@ -16,7 +16,7 @@ use crate::node::runtime::Jobs;
 use crate::placement::lease::Lease;
 use crate::placement::queue::{self, Queued};
 use crate::placement::request::OWN_LANE;
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 use crate::util::log::warn;
 use crate::util::panic::caught;
@@ -118,13 +118,13 @@ pub(super) struct Dispatcher<H> {
 impl<H: RingHandler> Dispatcher<H> {
     pub(super) fn new(
         ring: Arc<Partitions<H>>,
-        task: &Task,
+        spec: &Spec,
         number: u32,
         lease: Arc<Lease>,
         requests: queue::Receiver,
     ) -> Self {
         let partition = Arc::new(Partition {
-            ring: task.name.clone(),
+            ring: spec.name.clone(),
             number,
             lease,
             schedule: Mutex::new(Schedule::new(ring.ordering)),
@@ -136,7 +136,7 @@ impl<H: RingHandler> Dispatcher<H> {
             ring,
             partition,
             requests,
-            jobs: task.node().runtime().jobs(),
+            jobs: spec.node().runtime().jobs(),
             is_holding: false,
         }
     }

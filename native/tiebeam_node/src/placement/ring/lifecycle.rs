@@ -13,7 +13,7 @@ use super::{Partitions, RingHandler, reentry};
 use crate::node::loss::{Cause, Loss};
 use crate::placement::lease::Lease;
 use crate::placement::runner::ReleaseReason;
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::util::log::warn;
 use crate::util::panic::caught;
 use crate::util::sync::Mutex;
@@ -38,7 +38,7 @@ pub(super) enum StartError {
 
 pub(super) struct Lifecycle<H> {
     pub(super) ring: Arc<Partitions<H>>,
-    pub(super) task: Arc<Task>,
+    pub(super) spec: Arc<Spec>,
     pub(super) number: u32,
     pub(super) lease: Arc<Lease>,
     pub(super) store: Store,
@@ -48,15 +48,15 @@ pub(super) struct Lifecycle<H> {
 impl<H: RingHandler> Lifecycle<H> {
     pub(super) fn new(
         ring: Arc<Partitions<H>>,
-        task: Arc<Task>,
+        spec: Arc<Spec>,
         number: u32,
         lease: Arc<Lease>,
     ) -> Self {
         Self {
-            store: Store::new(&task, number, Arc::clone(&lease)),
+            store: Store::new(&spec, number, Arc::clone(&lease)),
             phase: Mutex::new(Phase::Idle),
             ring,
-            task,
+            spec,
             number,
             lease,
         }
@@ -67,8 +67,8 @@ impl<H: RingHandler> Lifecycle<H> {
     }
 
     pub(super) fn report_loss(&self, cause: Cause) {
-        let work = format!("partition {} of the ring {}", self.number, self.task.name);
-        (self.task.node().losses()).report(work, Loss::States(1), cause);
+        let work = format!("partition {} of the ring {}", self.number, self.spec.name);
+        (self.spec.node().losses()).report(work, Loss::States(1), cause);
     }
 
     /// Starts the handler with the state in memory, or else with the stored one. Returns whether the
@@ -78,7 +78,7 @@ impl<H: RingHandler> Lifecycle<H> {
             let started = self.own(Some(Term::clone(&state))).await;
             return started.map(|()| false).map_err(StartError::Unreadable);
         }
-        let (hands_off, count) = (self.ring.hands_off, self.task.slots);
+        let (hands_off, count) = (self.ring.hands_off, self.spec.slots);
         let dropped = match self.store.load(hands_off).await {
             Stored::Nothing => None,
             Stored::Incomplete => Some("its previous owner failed while it stored it"),
@@ -99,9 +99,9 @@ impl<H: RingHandler> Lifecycle<H> {
         };
         self.own(None).await.map_err(StartError::Failed)?;
         if let Some(cause) = dropped {
-            let (ring, partition) = (&self.task.name, self.number);
+            let (ring, partition) = (&self.spec.name, self.number);
             warn!("the ring {ring} dropped the state of partition {partition}: {cause}");
-            self.task.node().losses().count(Loss::States(1));
+            self.spec.node().losses().count(Loss::States(1));
         }
         Ok(dropped.is_some())
     }
@@ -121,7 +121,7 @@ impl<H: RingHandler> Lifecycle<H> {
             let restored = self.ring.reset(number, self.lease.run(restore)).await;
             if let Err(reason) = restored.flatten() {
                 let release = self.release(ReleaseReason::Lost);
-                let _ = timeout(self.task.release_timeout, release).await;
+                let _ = timeout(self.spec.release_timeout, release).await;
                 return Err(reason);
             }
         }
@@ -131,7 +131,7 @@ impl<H: RingHandler> Lifecycle<H> {
 
     pub(super) async fn take_state(&self) -> Result<Arc<Term>, String> {
         let state = async { Box::pin(self.ring.handler.state(self.number)).await };
-        let state = reentry::transition_scope(&self.task.name, self.number, state);
+        let state = reentry::transition_scope(&self.spec.name, self.number, state);
         match caught(state).await {
             Ok(state) => Ok(Arc::new(state)),
             Err(reason) => Err(self.ring.inspect_panic(self.number, &reason)),

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::cluster::membership::ClusterHandle;
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 use crate::util::deferred_log;
 use crate::util::log::error;
@@ -23,10 +23,10 @@ pub(super) struct Poisoned {
 }
 
 impl Poisoned {
-    pub(super) fn new(task: &Task) -> Self {
+    pub(super) fn new(spec: &Spec) -> Self {
         Self {
-            cluster: task.cluster.clone(),
-            ring: task.name.clone(),
+            cluster: spec.cluster.clone(),
+            ring: spec.name.clone(),
             partitions: Mutex::default(),
         }
     }

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::dispatch::Partition;
 use super::schedule::{Lane, Turn};
 use crate::placement::request::{CAST_WAITS, OWN_LANE};
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 
 /// How long a handler's call to a ring may hold up the marked calls for the handler's key: longer
@@ -64,7 +64,7 @@ impl Running {
         REQUEST.scope(self, handler)
     }
 
-    fn is_own_lane(&self, ring: &Task, key: &Name) -> bool {
+    fn is_own_lane(&self, ring: &Spec, key: &Name) -> bool {
         self.partition.ring == ring.name
             && match &self.lane {
                 Lane::Key(own) => key.to_term() == *own,
@@ -74,7 +74,7 @@ impl Running {
     }
 
     /// How long the request may wait for this ring before it counts as blocked, if ever.
-    fn deadlock_timeout(&self, ring: &Task) -> Option<Duration> {
+    fn deadlock_timeout(&self, ring: &Spec) -> Option<Duration> {
         match (&self.lane, self.partition.ring == ring.name) {
             (Lane::Single(_), _) => None,
             (Lane::Partition, false) if !self.is_call => None,
@@ -113,7 +113,7 @@ pub(super) fn blocks(ring: &Name, partition: u32) -> bool {
 }
 
 /// The mark for the current task's call to this key of this ring.
-pub(super) fn mark(ring: &Task, key: &Name) -> Option<&'static str> {
+pub(super) fn mark(ring: &Spec, key: &Name) -> Option<&'static str> {
     let mark = |request: &Running| match request.is_own_lane(ring, key) {
         true => Some(OWN_LANE),
         false => request.holds_lane.then_some(CAST_WAITS),
@@ -122,7 +122,7 @@ pub(super) fn mark(ring: &Task, key: &Name) -> Option<&'static str> {
 }
 
 /// Must be polled for as long as a call to this key of this ring is pending.
-pub(super) async fn break_deadlock(ring: &Task, key: &Name) -> Infallible {
+pub(super) async fn break_deadlock(ring: &Spec, key: &Name) -> Infallible {
     let Ok(request) = REQUEST.try_with(Running::clone) else {
         return pending().await;
     };

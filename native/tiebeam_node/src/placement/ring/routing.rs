@@ -10,7 +10,7 @@ use tiebeam_wire::Term;
 use super::{PARTITIONS, Ring};
 use crate::cluster::registry::RingParticipants;
 use crate::placement::outgoing::{Hop, Receivers};
-use crate::placement::task::{SlotHolder, Task};
+use crate::placement::spec::{SlotHolder, Spec};
 use crate::term::name::Name;
 use crate::util::log::warn;
 use crate::util::log_throttle::LogThrottle;
@@ -35,7 +35,7 @@ impl Ring {
 
     /// The partition count by which requests are routed.
     pub(super) fn count(&self) -> u32 {
-        self.routing_count().unwrap_or(self.task.slots)
+        self.routing_count().unwrap_or(self.spec.slots)
     }
 
     fn route_among(
@@ -43,10 +43,10 @@ impl Ring {
         key: &Name,
         participants: Option<&RingParticipants>,
     ) -> (u32, Option<SlotHolder>) {
-        let count = self.count_among(participants).unwrap_or(self.task.slots);
+        let count = self.count_among(participants).unwrap_or(self.spec.slots);
         let partition = partition(key.bytes(), count);
         let owner = self.owner(partition);
-        if count != self.task.slots && owner.is_some() {
+        if count != self.spec.slots && owner.is_some() {
             self.warn_of_count(count);
         }
         (partition, owner)
@@ -62,13 +62,13 @@ impl Ring {
     fn hop_to(&self, holder: Option<SlotHolder>, participants: Option<&RingParticipants>) -> Hop {
         let pid = holder.map(|holder| holder.pid);
         let owner = pid.as_ref().map_or(Owner::Pending, |pid| {
-            let is_connected = self.task.is_connected(&pid.node);
+            let is_connected = self.spec.is_connected(&pid.node);
             let is_draining = participants.and_then(|it| it.is_draining(pid));
             match is_draining.filter(|_| is_connected) {
                 Some(false) => Owner::Serving,
                 Some(true) => Owner::Draining,
                 None => match self
-                    .task
+                    .spec
                     .cluster
                     .member(pid.node.as_str())
                     .map(|it| it.status)
@@ -79,7 +79,7 @@ impl Ring {
                 },
             }
         });
-        let has_successor = owner != Owner::Serving && self.task.has_candidate(|_| true);
+        let has_successor = owner != Owner::Serving && self.spec.has_candidate(|_| true);
         match (casts::route(owner, has_successor), pid) {
             (Route::Send, Some(pid)) => Hop::Send(pid),
             (Route::Refuse, _) => Hop::Refuse,
@@ -88,7 +88,7 @@ impl Ring {
     }
 
     fn participants(&self) -> Option<Arc<RingParticipants>> {
-        self.task.cluster.ring_participants(&self.group, published)
+        self.spec.cluster.ring_participants(&self.group, published)
     }
 
     /// The count of the owners, if the ring has participants.
@@ -102,9 +102,9 @@ impl Ring {
     }
 
     fn warn_of_count(&self, count: u32) {
-        let name = &self.task.name;
-        let own = self.task.slots;
-        let warnings = self.task.node().extension::<CountWarnings>();
+        let name = &self.spec.name;
+        let own = self.spec.slots;
+        let warnings = self.spec.node().extension::<CountWarnings>();
         if warnings.0.lock().is_due(&name.to_string()) {
             warn!(
                 "the ring {name} has {count} partitions on its owners, but {own} here; routing by \
@@ -117,8 +117,8 @@ impl Ring {
 impl Receivers for Ring {
     type Lane = u32;
 
-    fn task(&self) -> &Task {
-        &self.task
+    fn spec(&self) -> &Spec {
+        &self.spec
     }
 
     fn hop(&self, partition: &u32) -> Hop {

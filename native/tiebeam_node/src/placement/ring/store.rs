@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::cluster::raft::{Consistency, Expected, Kv, KvEntry, LeadershipError};
 use crate::placement::lease::Lease;
-use crate::placement::task::Task;
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 use crate::util::log::debug;
 
@@ -38,7 +38,7 @@ pub(super) enum Stored {
 }
 
 pub(super) struct Store {
-    task: Arc<Task>,
+    spec: Arc<Spec>,
     partition: u32,
     kv: Kv,
     lease: Arc<Lease>,
@@ -83,11 +83,11 @@ fn with_parts<'a, T>(
 }
 
 impl Store {
-    pub(super) fn new(task: &Arc<Task>, partition: u32, lease: Arc<Lease>) -> Self {
+    pub(super) fn new(spec: &Arc<Spec>, partition: u32, lease: Arc<Lease>) -> Self {
         Self {
-            task: Arc::clone(task),
+            spec: Arc::clone(spec),
             partition,
-            kv: task.cluster.kv().timeout(TIMEOUT),
+            kv: spec.cluster.kv().timeout(TIMEOUT),
             lease,
             written: AtomicU64::new(0),
         }
@@ -99,13 +99,13 @@ impl Store {
     }
 
     fn key(&self, partition: u32, index: usize) -> Vec<u8> {
-        let prefix = prefix(&self.task.name, partition);
+        let prefix = prefix(&self.spec.name, partition);
         [prefix, index.to_string().into_bytes()].concat()
     }
 
     /// The key of the partition count with which a state was last stored.
     fn count_key(&self) -> Vec<u8> {
-        let name: &[u8] = self.task.name.bytes();
+        let name: &[u8] = self.spec.name.bytes();
         [b"tiebeam/ring/", name, b"/partitions"].concat()
     }
 
@@ -130,9 +130,9 @@ impl Store {
     /// The ring's states are all read only if a sample has no such count.
     async fn other_count(&self) -> Option<u32> {
         let last = self.last_count().await;
-        let last = last.filter(|last| *last != self.task.slots)?;
+        let last = last.filter(|last| *last != self.spec.slots)?;
         let sample = self.key(self.partition.checked_rem(last)?, 0);
-        for prefix in [sample, ring_prefix(&self.task.name)] {
+        for prefix in [sample, ring_prefix(&self.spec.name)] {
             let count = self.other_count_in(&self.list(&prefix, self.current()).await);
             if count.is_some() {
                 return count;
@@ -146,7 +146,7 @@ impl Store {
         with_parts(rows.iter().filter(|row| is_first(row)), |parts| {
             let counts = parts.iter().flat_map(|part| part.owner.try_into());
             let mut counts = counts.map(u32::from_be_bytes);
-            counts.find(|count| *count != self.task.slots)
+            counts.find(|count| *count != self.spec.slots)
         })
     }
 
@@ -161,7 +161,7 @@ impl Store {
         for row in self.rows(Consistency::Linearizable).await {
             self.delete(&row.key).await;
         }
-        let count = self.task.slots;
+        let count = self.spec.slots;
         if self.last_count().await != Some(count) {
             self.put(&self.count_key(), &count.into(), |it| it).await;
         }
@@ -186,8 +186,8 @@ impl Store {
             return;
         }
         let keys: Vec<_> = rows.into_iter().map(|it| (it.key, it.revision)).collect();
-        let kv = self.task.cluster.kv();
-        self.task.node().runtime().services().spawn(async move {
+        let kv = self.spec.cluster.kv();
+        self.spec.node().runtime().services().spawn(async move {
             for (key, revision) in keys {
                 if let Err(error) = delete_unchanged(&kv, &key, revision).await {
                     return debug!("failed to delete the parts of a restored state: {error}");
@@ -218,7 +218,7 @@ impl Store {
     }
 
     async fn rows(&self, read: Consistency) -> Vec<KvEntry> {
-        let prefix = prefix(&self.task.name, self.partition);
+        let prefix = prefix(&self.spec.name, self.partition);
         self.list(&prefix, read).await
     }
 
@@ -228,7 +228,7 @@ impl Store {
     }
 
     fn fenced(&self) -> RequestOptions {
-        let claim = self.task.slot(self.partition).bytes().to_vec();
+        let claim = self.spec.slot(self.partition).bytes().to_vec();
         RequestOptions::default().fenced(Fence::new(Kind::Singleton, claim, self.lease.token().0))
     }
 

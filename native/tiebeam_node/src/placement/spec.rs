@@ -39,7 +39,7 @@ const DEFAULT_RESTARTS: (u32, Duration) = (3, Duration::from_secs(5));
 
 /// What a task's slots are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TaskKind {
+pub(crate) enum SpecKind {
     Ring,
     /// The ring under a dynamic supervisor.
     Supervisor,
@@ -47,7 +47,7 @@ pub(crate) enum TaskKind {
     Singleton,
 }
 
-impl TaskKind {
+impl SpecKind {
     /// The atom in the names of the task's groups and claims.
     pub(crate) fn tag(self) -> Atom {
         Atom::of(match self {
@@ -64,10 +64,10 @@ impl TaskKind {
 
 /// Settings of a ring, pool or singleton, whose slots are distributed across nodes.
 #[derive(Clone)]
-pub(crate) struct Task {
+pub(crate) struct Spec {
     pub(crate) cluster: ClusterHandle,
     pub(crate) claims: Claims,
-    pub(crate) kind: TaskKind,
+    pub(crate) kind: SpecKind,
     pub(crate) name: Name,
     pub(crate) slots: u32,
     pub(crate) sharing: Sharing,
@@ -110,8 +110,8 @@ pub struct SlotHolder {
     pub token: Token,
 }
 
-impl Task {
-    pub(crate) fn new(cluster: &ClusterHandle, kind: TaskKind, name: Name) -> Self {
+impl Spec {
+    pub(crate) fn new(cluster: &ClusterHandle, kind: SpecKind, name: Name) -> Self {
         Self {
             cluster: cluster.clone(),
             claims: cluster.claims(),
@@ -141,16 +141,16 @@ impl Task {
     }
 
     pub(crate) fn is_supervisor(&self) -> bool {
-        self.kind == TaskKind::Supervisor
+        self.kind == SpecKind::Supervisor
     }
 
     /// Describes the task in logs and health checks.
     pub(crate) fn label(&self) -> String {
         let kind = match self.kind {
-            TaskKind::Ring => "ring",
-            TaskKind::Supervisor => "supervisor",
-            TaskKind::Pool => "pool",
-            TaskKind::Singleton => "singleton",
+            SpecKind::Ring => "ring",
+            SpecKind::Supervisor => "supervisor",
+            SpecKind::Pool => "pool",
+            SpecKind::Singleton => "singleton",
         };
         format!("{kind} {}", self.name)
     }
@@ -164,7 +164,7 @@ impl Task {
     pub(crate) fn is_never_started(&self) -> bool {
         let is_unheard_of = |name: Name| self.cluster.is_unheard_of(&name);
         is_unheard_of(self.group())
-            && (self.kind != TaskKind::Singleton || is_unheard_of(Self::server(&self.name)))
+            && (self.kind != SpecKind::Singleton || is_unheard_of(Self::server(&self.name)))
             && self.holder(0).is_none()
     }
 
@@ -194,7 +194,7 @@ impl Task {
         self.cluster.node()
     }
 
-    /// Subscribes to the changes of what [`Task::snapshot`] reads.
+    /// Subscribes to the changes of what [`Spec::snapshot`] reads.
     pub(crate) fn updates(&self) -> PlacementUpdates {
         let names = [&self.name].into_iter().chain(&self.anti_affinity);
         self.cluster.placement_updates(names)
@@ -489,22 +489,22 @@ mod tests {
         let name = Name::from(Atom::of("jobs"));
         let vectors = include_str!("../../tests/vectors/task_names.txt");
         crate::vectors::replay(vectors, |words| {
-            let mut kinds = [TaskKind::Ring, TaskKind::Pool, TaskKind::Singleton].into_iter();
+            let mut kinds = [SpecKind::Ring, SpecKind::Pool, SpecKind::Singleton].into_iter();
             let kind = kinds.find(|kind| kind.tag().as_str() == words[1]).unwrap();
-            let mut task = Task::new(&cluster, kind, name.clone());
-            if kind == TaskKind::Singleton {
+            let mut spec = Spec::new(&cluster, kind, name.clone());
+            if kind == SpecKind::Singleton {
                 let cooldown = Default::default();
-                task.sharing = Sharing::Eventual { cooldown };
+                spec.sharing = Sharing::Eventual { cooldown };
             }
             let derived = match (words[0], words[1]) {
-                ("ranking_key", "singleton") => task.ranking_key(&Snapshot::default()),
-                ("ranking_key", _) => task.task_name(),
-                ("participants", _) | ("eventual_claim", "singleton") => task.group(),
-                ("claim", _) => task.slot(3),
-                ("eventual_claim", _) => task.eventual_slot(3),
-                ("workers", "pool") => Task::workers(&name),
-                ("workers", _) => Task::server(&name),
-                ("replicas", _) => Task::replicas(&name),
+                ("ranking_key", "singleton") => spec.ranking_key(&Snapshot::default()),
+                ("ranking_key", _) => spec.task_name(),
+                ("participants", _) | ("eventual_claim", "singleton") => spec.group(),
+                ("claim", _) => spec.slot(3),
+                ("eventual_claim", _) => spec.eventual_slot(3),
+                ("workers", "pool") => Spec::workers(&name),
+                ("workers", _) => Spec::server(&name),
+                ("replicas", _) => Spec::replicas(&name),
                 other => panic!("unknown operation {other:?}"),
             };
             derived.to_term().to_string()
@@ -514,10 +514,10 @@ mod tests {
 
     /// Whether an operation notifies a task. Tables are updated before the reply.
     async fn notifies<T, E: Debug>(
-        task: &Task,
+        spec: &Spec,
         operation: impl Future<Output = Result<T, E>>,
     ) -> bool {
-        let mut updates = task.updates();
+        let mut updates = spec.updates();
         operation.await.unwrap();
         let changed = unconstrained(updates.changed());
         timeout(Duration::ZERO, changed).await.is_ok()
@@ -532,15 +532,15 @@ mod tests {
         let process = node.spawn_anonymous().unwrap();
         let pid = process.pid();
         let (groups, names) = (cluster.groups(), cluster.registry());
-        let task = |kind, name: &str| Task::new(&cluster, kind, name.into());
-        let singleton = task(TaskKind::Singleton, "mailer");
-        let other = task(TaskKind::Ring, "other");
-        let mut ring = task(TaskKind::Ring, "users");
+        let spec = |kind, name: &str| Spec::new(&cluster, kind, name.into());
+        let singleton = spec(SpecKind::Singleton, "mailer");
+        let other = spec(SpecKind::Ring, "other");
+        let mut ring = spec(SpecKind::Ring, "users");
         ring.anti_affinity = Some(singleton.name.clone());
         let rows = [
             (ring.group(), true),
             (singleton.group(), true),
-            (Task::workers(&singleton.name), true),
+            (Spec::workers(&singleton.name), true),
             (other.group(), false),
             (Name::from("room"), false),
         ];
@@ -580,16 +580,16 @@ mod tests {
     #[tokio::test]
     async fn departed_node_is_not_republished() {
         let (node, cluster) = single_node().await;
-        let task = Task::new(&cluster, TaskKind::Ring, "users".into());
+        let spec = Spec::new(&cluster, SpecKind::Ring, "users".into());
         cluster.leave().await;
         let left = Some(Condition::Stopped(Stopped::Left));
         assert_eq!(cluster.group_condition(), left);
-        assert!(task.snapshot().able);
+        assert!(spec.snapshot().able);
         // Nor does it try to register names.
         let sharing = Sharing::Eventual {
             cooldown: Default::default(),
         };
-        assert!(!Task { sharing, ..task }.snapshot().led);
+        assert!(!Spec { sharing, ..spec }.snapshot().led);
         node.stop().await;
     }
 }
