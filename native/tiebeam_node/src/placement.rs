@@ -40,6 +40,7 @@ mod eventual;
 pub(crate) mod failing;
 pub(crate) mod failover;
 pub(crate) mod gate;
+mod holder;
 pub(crate) mod lease;
 pub(crate) mod links;
 pub(crate) mod manager;
@@ -62,11 +63,11 @@ pub use crate::dynamic_supervisor::{
 pub use crate::state_machine::{
     MAX_MACHINE_COMMAND_BYTES, Machine, MachineHandle, MachineInfo, StateMachine,
 };
+pub use holder::{SingletonHolder, SlotHolder};
 pub use manager::TaskMember;
 pub use pool::{ClusterPool, ClusterPoolMember, Route, RouteError};
 pub use ring::{DiscardError, Ring, RingError, RingHandler, RingMember};
 pub use runner::ReleaseReason;
 pub use settings::{Operator, OperatorError, Participation, Placement, Rebalance};
-pub use singleton::{PassiveReason, Singleton, SingletonError, SingletonHolder, Standby};
-pub use spec::SlotHolder;
+pub use singleton::{PassiveReason, Singleton, SingletonError, Standby};
 pub use tiebeam_core::placement::Participant;

@@ -20,12 +20,12 @@ use tiebeam_core::{Kind, NodeName, Status};
 use tiebeam_wire::{Atom, Map, Pid, Term};
 use tokio::time::Instant;
 
+use super::holder::{SingletonHolder, SlotHolder};
 use super::mismatch::SETTINGS;
 use super::runner::LOST_CLAIM_TIMEOUT;
 use super::settings::{Participation, describe, participant, weight_of};
-use super::singleton::SingletonHolder;
 use crate::cluster::membership::{ClusterHandle, PlacementUpdates, suspects};
-use crate::cluster::raft::{Claims, LeaseReader, Token};
+use crate::cluster::raft::{Claims, LeaseReader};
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::term::name::Name;
@@ -99,15 +99,6 @@ pub(crate) struct Spec {
     pub(crate) claim: Term,
     /// Whether an unconfirmed lease suspends the slots instead of losing them.
     pub(crate) retains_claims: bool,
-}
-
-/// The last known owner of a partition or replica.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SlotHolder {
-    /// The process that handles requests for the slot.
-    pub pid: Pid,
-    /// The owner's fencing token.
-    pub token: Token,
 }
 
 impl Spec {

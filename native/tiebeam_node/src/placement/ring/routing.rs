@@ -9,8 +9,9 @@ use tiebeam_wire::Term;
 
 use super::{PARTITIONS, Ring};
 use crate::cluster::registry::RingParticipants;
+use crate::placement::holder::SlotHolder;
 use crate::placement::outgoing::{Hop, Receivers};
-use crate::placement::spec::{SlotHolder, Spec};
+use crate::placement::spec::Spec;
 use crate::term::name::Name;
 use crate::util::log::warn;
 use crate::util::log_throttle::LogThrottle;
