@@ -9,7 +9,7 @@ defmodule Tiebeam.Command.Output do
   # - `{:dropped, lines}`, which is an estimate if `Reader` has dropped them
   # - a `t:Tiebeam.Command.Reader.event/0`
 
-  alias Tiebeam.Command.{Backlog, Reader}
+  alias Tiebeam.Command.{OutputQueue, Reader}
 
   @typedoc "Lines that `:keep?` accepts are not dropped for newer ones."
   @type options :: %{
@@ -52,7 +52,7 @@ defmodule Tiebeam.Command.Output do
       reader: reader,
       max_line: options.max_line,
       keep?: options.keep?,
-      backlog: %Backlog{max_bytes: @max_bytes, max_count: options.max_lines},
+      queue: %OutputQueue{max_bytes: @max_bytes, max_count: options.max_lines},
       partial: "",
       window: @window
     })
@@ -85,8 +85,8 @@ defmodule Tiebeam.Command.Output do
   defp skip(state, bytes, entries) do
     sample = IO.iodata_to_binary(for {:chunk, text} <- entries, do: text)
     lines = div(bytes * length(:binary.matches(sample, "\n")), max(byte_size(sample), 1))
-    dropped = state.backlog.dropped + max(lines, div(bytes, state.max_line)) + 1
-    state = %{put_in(state.backlog.dropped, dropped) | partial: ""}
+    dropped = state.queue.dropped + max(lines, div(bytes, state.max_line)) + 1
+    state = %{put_in(state.queue.dropped, dropped) | partial: ""}
     {state, skip_fragment(entries)}
   end
 
@@ -97,26 +97,26 @@ defmodule Tiebeam.Command.Output do
   defp skip_fragment([]), do: []
 
   defp add(state, {:chunk, text}),
-    do: add_lines(state, state.backlog, :binary.split(state.partial <> text, "\n", [:global]))
+    do: add_lines(state, state.queue, :binary.split(state.partial <> text, "\n", [:global]))
 
   defp add(%{partial: ""} = state, event),
-    do: %{state | backlog: Backlog.push(state.backlog, event, state.keep?)}
+    do: %{state | queue: OutputQueue.push(state.queue, event, state.keep?)}
 
   defp add(state, event), do: state |> add({:chunk, "\n"}) |> add(event)
 
-  defp add_lines(%{max_line: max} = state, backlog, [line | rest]) do
+  defp add_lines(%{max_line: max} = state, queue, [line | rest]) do
     text = chomp(line)
 
     cond do
       byte_size(text) > max ->
         {part, remainder} = :erlang.split_binary(line, max)
-        add_lines(state, Backlog.push(backlog, {:noeol, part}, state.keep?), [remainder | rest])
+        add_lines(state, OutputQueue.push(queue, {:noeol, part}, state.keep?), [remainder | rest])
 
       rest == [] ->
-        %{state | backlog: backlog, partial: line}
+        %{state | queue: queue, partial: line}
 
       true ->
-        add_lines(state, Backlog.push(backlog, {:eol, text}, state.keep?), rest)
+        add_lines(state, OutputQueue.push(queue, {:eol, text}, state.keep?), rest)
     end
   end
 
@@ -127,20 +127,20 @@ defmodule Tiebeam.Command.Output do
 
   defp deliver(%{window: 0} = state), do: state
 
-  defp deliver(%{backlog: %{dropped: dropped}} = state) when dropped > 0 do
+  defp deliver(%{queue: %{dropped: dropped}} = state) when dropped > 0 do
     send(state.command, {self(), {:dropped, dropped}})
-    deliver(put_in(state.backlog.dropped, 0))
+    deliver(put_in(state.queue.dropped, 0))
   end
 
   defp deliver(state) do
-    case Backlog.pop(state.backlog) do
-      {{:event, event}, backlog} ->
+    case OutputQueue.pop(state.queue) do
+      {{:event, event}, queue} ->
         send(state.command, {self(), event})
-        deliver(%{state | backlog: backlog})
+        deliver(%{state | queue: queue})
 
-      {{line_end, text}, backlog} ->
+      {{line_end, text}, queue} ->
         send(state.command, {self(), {:line, line_end, :binary.copy(text)}})
-        deliver(%{state | backlog: backlog, window: state.window - 1})
+        deliver(%{state | queue: queue, window: state.window - 1})
 
       :empty ->
         state

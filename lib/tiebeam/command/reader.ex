@@ -6,7 +6,7 @@ defmodule Tiebeam.Command.Reader do
   # one therefore has a high priority, and does less with a chunk than the port did to read it: it
   # never looks for lines. `Output` does, and asks for one batch at a time.
 
-  alias Tiebeam.Command.Backlog
+  alias Tiebeam.Command.OutputQueue
 
   @typedoc """
   A status line of the shell, or the end of the port. The shell reports its own exit, because the
@@ -70,7 +70,7 @@ defmodule Tiebeam.Command.Reader do
         pattern: :binary.compile_pattern(marker),
         partial: "",
         ended?: false,
-        backlog: %Backlog{max_bytes: @max_bytes, max_count: :infinity},
+        queue: %OutputQueue{max_bytes: @max_bytes, max_count: :infinity},
         requester: nil
       })
     end
@@ -130,23 +130,23 @@ defmodule Tiebeam.Command.Reader do
   defp push(state, {:chunk, ""}), do: state
 
   defp push(state, entry),
-    do: %{state | backlog: Backlog.push(state.backlog, entry)}
+    do: %{state | queue: OutputQueue.push(state.queue, entry)}
 
   defp reply(%{requester: nil} = state), do: state
 
   defp reply(state) do
-    case take(state.backlog, @batch, []) do
-      {[], _backlog} ->
+    case take(state.queue, @batch, []) do
+      {[], _queue} ->
         state
 
-      {entries, backlog} ->
-        send(state.requester, {:batch, backlog.dropped, Enum.reverse(entries)})
-        %{state | requester: nil, backlog: %{backlog | dropped: 0}}
+      {entries, queue} ->
+        send(state.requester, {:batch, queue.dropped, Enum.reverse(entries)})
+        %{state | requester: nil, queue: %{queue | dropped: 0}}
     end
   end
 
-  defp take(backlog, count, entries) do
-    case count > 0 and Backlog.pop(backlog) do
+  defp take(queue, count, entries) do
+    case count > 0 and OutputQueue.pop(queue) do
       {{:chunk, text} = entry, rest} when byte_size(text) > @large_chunk ->
         {[entry | entries], rest}
 
@@ -154,7 +154,7 @@ defmodule Tiebeam.Command.Reader do
         take(rest, count - 1, [entry | entries])
 
       _none ->
-        {entries, backlog}
+        {entries, queue}
     end
   end
 end

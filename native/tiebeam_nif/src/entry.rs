@@ -16,7 +16,7 @@ use rustler::sys::{ErlNifResourceDtor, ErlNifResourceFlags, ErlNifResourceTypeIn
 use rustler::{Env, Resource, Term};
 
 use crate::Member;
-use crate::backlog::Backlog;
+use crate::deferred_effects::DeferredEffects;
 use crate::delivery::{Handled, StoredMessage};
 use crate::discovery::Discovered;
 use crate::dynamic_supervisor::partition::PartitionResource;
@@ -113,7 +113,7 @@ fn open_types(env: Env<'_>) -> bool {
             "replica",
             "guard",
             "bytes",
-            "backlog",
+            "deferred",
             "listing",
             "machine",
             "search",
@@ -135,7 +135,7 @@ fn open_types(env: Env<'_>) -> bool {
         replica,
         guard,
         bytes,
-        backlog,
+        deferred,
         listing,
         machine,
         search,
@@ -154,7 +154,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<ReplicaResource>(env, replica)
         && open_type::<Guard>(env, guard)
         && open_type::<SharedBytes>(env, bytes)
-        && open_type::<Backlog>(env, backlog)
+        && open_type::<DeferredEffects>(env, deferred)
         && open_type::<Listing>(env, listing)
         && open_type::<MachineResource>(env, machine)
         && open_type::<Search>(env, search)

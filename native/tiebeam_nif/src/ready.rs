@@ -4,7 +4,7 @@ use rustler::{Atom, Encoder, Env, NifResult, Term};
 use tiebeam_core::raft::group::{Readiness, Report, SessionLease};
 use tiebeam_core::{Answer, Cluster, Diagnostic, Question, Ready, Task};
 
-use crate::backlog::{self, Backlog, CHUNK};
+use crate::deferred_effects::{self, CHUNK, DeferredEffects};
 use crate::requested::Requested;
 use crate::terms::{self, binary, node_atom};
 use crate::{raft, registry, watchdog, witness};
@@ -12,7 +12,7 @@ use crate::{raft, registry, watchdog, witness};
 mod atoms {
     rustler::atoms! {
         sample, check, names, send, observe, ask_host, evict, evict_at, notify, answer, unclaimed,
-        log, info, warning, error, event, node, term, backlog, purging,
+        log, info, warning, error, event, node, term, deferred_effects, purging,
     }
 }
 
@@ -35,8 +35,8 @@ impl Published {
     }
 }
 
-/// Takes all effects of a step that started in the state `before`. Returns `[{:backlog, backlog}]`
-/// if there are many.
+/// Takes all effects of a step that started in the state `before`. Returns
+/// `[{:deferred_effects, deferred}]` if there are many.
 pub(crate) fn drain<'a>(
     env: Env<'a>,
     cluster: &mut Cluster,
@@ -50,7 +50,7 @@ pub(crate) fn drain<'a>(
     {
         return encode(env, ready, before, after, requested);
     }
-    let backlog = Backlog::new(|env| {
+    let deferred = DeferredEffects::new(|env| {
         let effects = encode(env, ready, before, after, requested)?;
         let is_names = |term: &Term<'_>| matches!(term.decode::<(Atom, Term<'_>)>(), Ok((tag, _)) if tag == atoms::names());
         let runs = effects.split_inclusive(is_names);
@@ -59,7 +59,7 @@ pub(crate) fn drain<'a>(
             .map(|chunk| chunk.encode(env))
             .collect())
     })?;
-    Ok(vec![(atoms::backlog(), backlog).encode(env)])
+    Ok(vec![(atoms::deferred_effects(), deferred).encode(env)])
 }
 
 fn encode<'a>(
@@ -103,7 +103,7 @@ fn encode<'a>(
             Question::Check { id, pid } => (atoms::check(), id, binary(env, pid)).encode(env),
         });
     }
-    for changes in backlog::split(&names) {
+    for changes in deferred_effects::split(&names) {
         let mut names = Vec::with_capacity(changes.len());
         for change in changes {
             names.extend(registry::change(env, change, requested)?);

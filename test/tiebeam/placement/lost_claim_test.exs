@@ -9,7 +9,7 @@ defmodule Tiebeam.Placement.LostClaimTest do
   alias Support.RingCounter
   alias Tiebeam.{Codec, DynamicSupervisor, Lock, Pool, Ring, Singleton, Table}
   alias Tiebeam.Placement.{Lease, Worker}
-  alias Tiebeam.Placement.Manager.Backlog
+  alias Tiebeam.Placement.Manager.CastQueue
   alias Tiebeam.Raft.{Leases, Watchdog}
 
   @moduletag :extended
@@ -60,9 +60,9 @@ defmodule Tiebeam.Placement.LostClaimTest do
 
   test "a partition starts no handler" do
     call = {:"$gen_call", {self(), :tag}, {:ring_call, 0, "key", :request}}
-    table = Backlog.new()
-    id = Backlog.insert(table, 0, :own, {"key", :request})
-    cast = {:"$gen_cast", {Backlog, table, id, Backlog.new_cell()}}
+    table = CastQueue.new()
+    id = CastQueue.insert(table, 0, :own, {"key", :request})
+    cast = {:"$gen_cast", {CastQueue, table, id, CastQueue.new_cell()}}
 
     for message <- [call, cast, :tick] do
       {:ok, token} = Lock.acquire(@cluster, make_ref())

@@ -27,7 +27,6 @@
 //! | `catch_up`, `late_peers`, `disputes` | what waits for a peer |
 
 mod absences;
-mod backlog;
 mod catch_up;
 mod disputes;
 mod download;
@@ -44,6 +43,7 @@ mod sync;
 mod table;
 #[cfg(test)]
 mod tests;
+mod unsent_entries;
 
 pub use entry::{Entry, Version};
 pub use interface::{Digests, Effect, Event, Message};

@@ -34,7 +34,7 @@ use crate::setup::Limits;
 use crate::util::log::{debug, warn};
 use crate::util::sync::{Mutex, RwLock};
 
-use peers::{Backlog, PEERS_MAX, Peer};
+use peers::{PEERS_MAX, Peer, PendingSignals};
 pub(crate) use receiving::reference_of;
 pub(crate) use sending::NotSent;
 pub use spawn::SpawnOptions;
@@ -544,15 +544,15 @@ impl Router {
                     let sender = signal.sender.as_ref();
                     connection.enqueue(signal.control, signal.payload, sender, urgency)
                 }
-                Peer::Connecting(backlog) => backlog.push(signal, &self.limits),
+                Peer::Connecting(pending) => pending.push(signal, &self.limits),
             },
             Slot::Vacant(slot) => {
                 let Some(dial) = self.dial.get().filter(|_| should_connect && !is_full) else {
                     return Err(Rejected::new(signal.control, Refused::Closed));
                 };
-                let mut backlog = Backlog::default();
-                backlog.push(signal, &self.limits)?;
-                slot.insert(Peer::Connecting(backlog));
+                let mut pending = PendingSignals::default();
+                pending.push(signal, &self.limits)?;
+                slot.insert(Peer::Connecting(pending));
                 dial(node.clone());
                 Ok(())
             }

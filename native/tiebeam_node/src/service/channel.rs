@@ -39,7 +39,7 @@ use std::sync::OnceLock;
 
 use socket2::SockRef;
 
-use super::dispatcher::backlog;
+use super::dispatcher::waiting_calls;
 use crate::term::Term;
 use crate::util::sync::Mutex;
 use barrier::Barrier;
@@ -108,7 +108,7 @@ impl Channel {
 
     async fn send_parts(&self, call: i64, reply: Packet) {
         readers::step_down();
-        backlog::hand_off();
+        waiting_calls::hand_off();
         let _turn = self.large_reply.lock().await;
         for part in reply.frames().chunks(MAX_PART) {
             self.write_part(call, part);

@@ -10,7 +10,7 @@
 //!    another node arrives in `remote` instead.
 //! 3. This module admits the call within its method's limits, and creates its `request`.
 //!    `execution` picks a thread, by the method's `timing`: the reader itself, a scheduler, or the
-//!    pool in `blocking`. A call that finds no free thread waits in the `backlog`.
+//!    pool in `blocking`. A call that finds no free thread joins the `waiting_calls`.
 //! 4. The generated handler gets an `invocation`, decodes its `arguments`, and runs the method. A
 //!    handle among them resolves to its value.
 //! 5. The `responder` writes the result that `reply` encodes, or each `batch` that `streaming`
@@ -38,11 +38,11 @@
 //! | `{id, :ok, value, [{module, fields}] \| nil, shapes}` | the same, if it has [`Rows`] |
 //! | `{id, :failed, reason}` | a [`Failure`] |
 
-pub(super) mod backlog;
 pub(super) mod blocking;
 mod execution;
 pub(super) mod request;
 pub(super) mod timing;
+pub(super) mod waiting_calls;
 
 use std::future::poll_fn;
 use std::io;
@@ -77,10 +77,10 @@ use crate::node::runtime::{Schedulers, Work};
 use crate::term::{Atom, Map, Pid, Term};
 use crate::util::log::warn;
 use crate::util::sync::Mutex;
-use backlog::Waiter;
 use blocking::Threads;
 use request::{CURRENT, Request};
 use timing::Timing;
+use waiting_calls::Waiter;
 
 /// Minimum limit of concurrent calls of a built-in method, so that a low `:max_calls` does not keep
 /// callers from closing handles.
@@ -404,7 +404,7 @@ impl<S: Interface> Dispatcher<S> {
         let (this, capacity, handler) = (Arc::clone(self), Arc::clone(capacity), method.handler);
         let task = async move {
             // As a task, a blocking call may wait before its method has run.
-            let is_timed = invocation.ticket.is_none() || backlog::owns_thread();
+            let is_timed = invocation.ticket.is_none() || waiting_calls::owns_thread();
             let timing = is_timed.then_some(&capacity.first_poll);
             let span = invocation.request.span();
             let call = catch_panic(handler(service, invocation).instrument(span));

@@ -16,9 +16,9 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::block_in_place;
 use tracing::Span;
 
-use super::dispatcher::backlog;
 use super::dispatcher::blocking::{Threads, Ticket};
 use super::dispatcher::request::{CURRENT, Request};
+use super::dispatcher::waiting_calls;
 use super::responder::Local;
 use super::responder::reply::Reply;
 use super::responder::streaming::Sender;
@@ -162,7 +162,7 @@ impl Invocation {
                 method()
             }
         };
-        if backlog::owns_thread() {
+        if waiting_calls::owns_thread() {
             return block_in_place(|| unless_cancelled(&self.request));
         }
         if self.threads.is_quick() {

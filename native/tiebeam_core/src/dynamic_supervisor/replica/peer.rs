@@ -9,9 +9,9 @@ mod comparison;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use super::backlog::{History, Repair};
 use super::signal::Signal;
 use super::table::{Key, Table};
+use super::unsent_entries::{History, Repair};
 use super::{Effect, Entry, Message};
 use crate::dynamic_supervisor::partition::ChildId;
 use crate::identity::NodeName;

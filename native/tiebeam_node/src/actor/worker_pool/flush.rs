@@ -98,7 +98,7 @@ impl Shared {
     }
 
     fn report_lost(&self, node: &Node, queued: usize, cause: &dyn Display) {
-        let lost = queued + self.backlog.lock().discard();
+        let lost = queued + self.waiting.lock().discard();
         if lost > 0 && self.has_casts.load(Ordering::Relaxed) {
             node.losses().count(Loss::Casts(lost));
             error!("{self} stopped, {lost} unhandled requests are lost: {cause}");
@@ -113,8 +113,8 @@ impl Shared {
         let mut progress = node.stop_plan().watch(now(), Step::Backlog, None);
         let mut handled = self.handled.load(Ordering::Relaxed);
         let unread = self.relay.lock().as_ref().map_or(0, |it| it.mailbox.len());
-        let backlog = self.backlog.lock().len();
-        let last = handled + unread + backlog + self.queued();
+        let waiting = self.waiting.lock().len();
+        let last = handled + unread + waiting + self.queued();
         let mut idle = pin!(self.idle());
         while timeout(std_duration(SAMPLE_INTERVAL), &mut idle)
             .await
@@ -142,7 +142,7 @@ impl Shared {
             return;
         }
         let has_workers = || (0..self.slots.len()).any(|worker| self.load(worker).is_some());
-        while has_workers() && !(self.is_relay_idle() && self.backlog.lock().len() == 0) {
+        while has_workers() && !(self.is_relay_idle() && self.waiting.lock().len() == 0) {
             sleep(POLL_INTERVAL).await;
         }
         if !self.has_casts.load(Ordering::Relaxed) {

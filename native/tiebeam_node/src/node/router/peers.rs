@@ -32,13 +32,13 @@ pub(super) const PEERS_MAX: usize = 10_000;
 /// The connection state of a peer.
 pub(super) enum Peer {
     /// Connection setup is in progress, with these signals queued.
-    Connecting(Backlog),
+    Connecting(PendingSignals),
     Up(Arc<Connection>),
 }
 
 /// Signals queued during connection setup, in order.
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(super) struct PendingSignals {
     pub(super) signals: Vec<Routed>,
     /// Estimated size of the signals in bytes, excluding the largest, as in [`Connection`].
     weight: usize,
@@ -46,7 +46,7 @@ pub(super) struct Backlog {
     largest: usize,
 }
 
-impl Backlog {
+impl PendingSignals {
     pub(super) fn push(&mut self, signal: Routed, limits: &Limits) -> Result<(), Box<Rejected>> {
         let max = match signal.control {
             Control::Exit { .. }
@@ -87,19 +87,19 @@ impl Router {
             .collect()
     }
 
-    /// Registers a new connection: enqueues its backlog, then notifies subscribers.
+    /// Registers a new connection: enqueues its pending signals, then notifies subscribers.
     pub(crate) fn node_up(&self, connection: &Arc<Connection>) {
         let mut failed = Vec::new();
         match self.peers.entry(connection.peer.clone()) {
             Slot::Occupied(mut peer) => {
                 // The entry is locked, so no later signal can overtake these.
-                if let Peer::Connecting(backlog) = peer.insert(Peer::Up(Arc::clone(connection))) {
+                if let Peer::Connecting(pending) = peer.insert(Peer::Up(Arc::clone(connection))) {
                     for Routed {
                         control,
                         payload,
                         sender,
                         ..
-                    } in backlog.signals
+                    } in pending.signals
                     {
                         let sender = sender.as_ref();
                         let sent = connection.enqueue(control, payload, sender, Urgency::Required);
@@ -118,14 +118,14 @@ impl Router {
         });
     }
 
-    /// Fails the signals in the backlog after a failed connection attempt.
+    /// Fails the pending signals after a failed connection attempt.
     pub(crate) fn connect_failed(&self, node: &Atom) {
         let waiting = self.peers.remove_if(node, |_, peer| {
-            let Peer::Connecting(backlog) = peer else {
+            let Peer::Connecting(pending) = peer else {
                 return false;
             };
             // The entry is locked, so any later link belongs to the next attempt.
-            for signal in &backlog.signals {
+            for signal in &pending.signals {
                 if let Control::Link { from, to } = &signal.control
                     && let Some(entry) = self.process(from)
                 {
@@ -135,8 +135,8 @@ impl Router {
             true
         });
         let mut work = VecDeque::new();
-        if let Some((_, Peer::Connecting(backlog))) = waiting {
-            for signal in backlog.signals {
+        if let Some((_, Peer::Connecting(pending))) = waiting {
+            for signal in pending.signals {
                 match signal.control {
                     Control::Link { from, to } => {
                         if let Some(entry) = self.process(&from) {

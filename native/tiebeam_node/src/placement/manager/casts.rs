@@ -118,13 +118,13 @@ impl Casts {
     /// Takes back the casts that a runner has not started.
     pub(super) fn exited(&mut self, slot: u32, runner: Runner) {
         let is_lost = runner.is_lost();
-        let backlog = runner.backlog();
+        let unfinished = runner.unfinished();
         // A cast that was sent while the queue closed is returned only now.
         drop(runner);
-        for cast in backlog.take_returned() {
+        for cast in unfinished.take_returned() {
             self.hold(slot, cast, false);
         }
-        self.spent.extend(backlog.is_abandoned().then_some(slot));
+        self.spent.extend(unfinished.is_abandoned().then_some(slot));
         if is_lost {
             self.lost.insert(slot);
             self.claimed.remove(&slot);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::placement::crash_loops::CrashLoops;
 use crate::placement::lease::Lease;
-use crate::placement::queue::{self, Backlog, DroppedCasts};
+use crate::placement::queue::{self, DroppedCasts, UnfinishedRequests};
 use crate::placement::runner::{ReleaseReason, Report, RunnerControl, RunnerId, Slot};
 use crate::placement::spec::Spec;
 use crate::setup::Limits;
@@ -40,8 +40,8 @@ impl Runner {
         self.control.borrow().release == Some(ReleaseReason::Lost)
     }
 
-    pub(super) fn backlog(&self) -> Arc<Backlog> {
-        Arc::clone(&self.requests.backlog)
+    pub(super) fn unfinished(&self) -> Arc<UnfinishedRequests> {
+        Arc::clone(&self.requests.unfinished)
     }
 
     pub(super) fn kill(&self) {

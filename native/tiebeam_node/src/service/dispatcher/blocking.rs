@@ -10,8 +10,8 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinHandle, block_in_place};
 
-use super::backlog::Waiter;
 use super::timing::{Speed, Timing};
+use super::waiting_calls::Waiter;
 use crate::util::sync::user_stack_size;
 
 /// Number of iterators of one method that may block at a time, unless it has more threads. Each

@@ -16,8 +16,8 @@ use crate::node::runtime::Schedulers;
 use crate::service::Interface;
 use crate::service::channel::frame::Rows;
 use crate::service::channel::readers;
-use crate::service::dispatcher::backlog::{self, Job, Waiter};
 use crate::service::dispatcher::blocking::Ticket;
+use crate::service::dispatcher::waiting_calls::{self, Job, Waiter};
 use crate::service::invocation::Invocation;
 use crate::service::invocation::arguments::Arguments;
 use crate::service::responder::CallId;
@@ -47,7 +47,7 @@ pub(super) enum Start {
     /// A blocking call within its method's limit of threads.
     Blocking(Arc<Capacity>),
     /// A blocking call beyond that limit.
-    Backlog(Arc<Waiter>),
+    Waiting(Arc<Waiter>),
 }
 
 /// Keeps later calls of a method off the readers.
@@ -89,7 +89,7 @@ impl<S: Interface> Dispatcher<S> {
             // Such a call is probably invalid, and has already waited for its turn.
             Some(Ticket::Queued(_)) if is_repeated => Start::Task,
             Some(ticket) => match capacity.threads.waiter(ticket) {
-                Some(waiter) => Start::Backlog(waiter),
+                Some(waiter) => Start::Waiting(waiter),
                 None => Start::Blocking(Arc::clone(capacity)),
             },
         }
@@ -107,12 +107,12 @@ impl<S: Interface> Dispatcher<S> {
             Start::Blocking(method) => {
                 let occupancy = Occupancy::new(method);
                 if !occupancy.is_first {
-                    return backlog::run_in_pool(job(call));
+                    return waiting_calls::run_in_pool(job(call));
                 }
                 readers::prepare(occupancy.method.first_poll.speed());
-                backlog::run(|| self.run_here(call));
+                waiting_calls::run(|| self.run_here(call));
             }
-            Start::Backlog(waiter) => {
+            Start::Waiting(waiter) => {
                 let waiter = Arc::clone(waiter);
                 match self.calls.lock().get_mut(&call.id) {
                     Some(entry) => entry.waiter = Some(Arc::clone(&waiter)),

@@ -4,9 +4,9 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::Peer;
-use crate::dynamic_supervisor::replica::backlog::History;
 use crate::dynamic_supervisor::replica::signal::Signal;
 use crate::dynamic_supervisor::replica::table::Table;
+use crate::dynamic_supervisor::replica::unsent_entries::History;
 use crate::dynamic_supervisor::replica::{Digests, Message};
 
 /// A comparison of digests that awaits the peer's reply.

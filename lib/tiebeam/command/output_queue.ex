@@ -1,4 +1,4 @@
-defmodule Tiebeam.Command.Backlog do
+defmodule Tiebeam.Command.OutputQueue do
   @moduledoc false
   # A bounded queue of a program's output, which drops its oldest entries, so the newest survive.
   #
@@ -26,38 +26,38 @@ defmodule Tiebeam.Command.Backlog do
 
   @doc "Appends an entry. Excess entries that `keep?` accepts have a quota of their own."
   @spec push(t, entry, (binary -> boolean) | nil) :: t
-  def push(%{entries: entries, count: count, bytes: bytes} = backlog, entry, keep? \\ nil) do
+  def push(%{entries: entries, count: count, bytes: bytes} = queue, entry, keep? \\ nil) do
     entries = :queue.in(entry, entries)
-    trim(%{backlog | entries: entries, count: count + 1, bytes: bytes + size(entry)}, keep?)
+    trim(%{queue | entries: entries, count: count + 1, bytes: bytes + size(entry)}, keep?)
   end
 
   @doc "Removes the oldest entry."
   @spec pop(t) :: {entry, t} | :empty
-  def pop(backlog) do
-    case :queue.out(backlog.kept) do
+  def pop(queue) do
+    case :queue.out(queue.kept) do
       {{:value, entry}, kept} ->
-        {entry, %{backlog | kept: kept, kept_bytes: backlog.kept_bytes - size(entry)}}
+        {entry, %{queue | kept: kept, kept_bytes: queue.kept_bytes - size(entry)}}
 
       {:empty, _kept} ->
-        if backlog.count == 0, do: :empty, else: shift(backlog)
+        if queue.count == 0, do: :empty, else: shift(queue)
     end
   end
 
-  defp trim(%{count: count, bytes: bytes} = backlog, keep?)
-       when count > backlog.max_count or bytes > backlog.max_bytes do
-    {entry, backlog} = shift(backlog)
-    backlog |> evict(entry, keep?) |> trim(keep?)
+  defp trim(%{count: count, bytes: bytes} = queue, keep?)
+       when count > queue.max_count or bytes > queue.max_bytes do
+    {entry, queue} = shift(queue)
+    queue |> evict(entry, keep?) |> trim(keep?)
   end
 
-  defp trim(backlog, _keep?), do: backlog
+  defp trim(queue, _keep?), do: queue
 
-  defp evict(backlog, {:event, _event} = entry, _keep?), do: keep(backlog, entry)
+  defp evict(queue, {:event, _event} = entry, _keep?), do: keep(queue, entry)
 
-  defp evict(backlog, {kind, text} = entry, keep?) do
+  defp evict(queue, {kind, text} = entry, keep?) do
     # A part of a binary would retain all of it.
-    if keep? && backlog.kept_bytes < backlog.max_bytes && keep?.(text),
-      do: keep(backlog, {kind, :binary.copy(text)}),
-      else: %{backlog | dropped: backlog.dropped + amount(entry)}
+    if keep? && queue.kept_bytes < queue.max_bytes && keep?.(text),
+      do: keep(queue, {kind, :binary.copy(text)}),
+      else: %{queue | dropped: queue.dropped + amount(entry)}
   end
 
   defp amount({:chunk, bytes}), do: byte_size(bytes)
@@ -65,13 +65,13 @@ defmodule Tiebeam.Command.Backlog do
   defp amount({:eol, ""}), do: 0
   defp amount(_line), do: 1
 
-  defp shift(%{entries: entries, count: count, bytes: bytes} = backlog) do
+  defp shift(%{entries: entries, count: count, bytes: bytes} = queue) do
     {{:value, entry}, entries} = :queue.out(entries)
-    {entry, %{backlog | entries: entries, count: count - 1, bytes: bytes - size(entry)}}
+    {entry, %{queue | entries: entries, count: count - 1, bytes: bytes - size(entry)}}
   end
 
-  defp keep(%{kept: kept, kept_bytes: bytes} = backlog, entry),
-    do: %{backlog | kept: :queue.in(entry, kept), kept_bytes: bytes + size(entry)}
+  defp keep(%{kept: kept, kept_bytes: bytes} = queue, entry),
+    do: %{queue | kept: :queue.in(entry, kept), kept_bytes: bytes + size(entry)}
 
   defp size({:event, _event}), do: 0
   defp size({_kind, text}), do: byte_size(text) + @overhead

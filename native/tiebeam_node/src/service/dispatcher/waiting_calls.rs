@@ -33,7 +33,7 @@ pub(crate) trait Job: Send {
     fn runtime(&self) -> &Handle;
 }
 
-/// Runs a call, and then the method's next ones for as long as they are in the backlog.
+/// Runs a call, and then the method's next ones for as long as any are waiting.
 pub(crate) fn run(first: impl FnOnce()) {
     struct Guard;
 

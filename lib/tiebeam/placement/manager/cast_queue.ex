@@ -1,4 +1,4 @@
-defmodule Tiebeam.Placement.Manager.Backlog do
+defmodule Tiebeam.Placement.Manager.CastQueue do
   @moduledoc false
   # The casts that a ring has accepted and not started. They are in a table of the manager, so they
   # outlast a partition's process, which only gets a *ticket* for each.

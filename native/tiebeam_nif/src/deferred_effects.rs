@@ -11,11 +11,11 @@ use tiebeam_core::registry::Change;
 /// The usual maximum of effects, or of table changes, in a chunk.
 pub(crate) const CHUNK: usize = 256;
 
-pub(crate) struct Backlog(Mutex<(OwnedEnv, VecDeque<SavedTerm>)>);
+pub(crate) struct DeferredEffects(Mutex<(OwnedEnv, VecDeque<SavedTerm>)>);
 
-impl rustler::Resource for Backlog {}
+impl rustler::Resource for DeferredEffects {}
 
-impl Backlog {
+impl DeferredEffects {
     /// Stores the chunks that `encode` returns.
     pub(crate) fn new(
         encode: impl for<'a> FnOnce(Env<'a>) -> NifResult<Vec<Term<'a>>>,
@@ -27,10 +27,10 @@ impl Backlog {
     }
 }
 
-/// `next_effects(backlog) :: ready | nil`
+/// `next_effects(deferred) :: ready | nil`
 #[rustler::nif]
-fn next_effects(env: Env<'_>, backlog: ResourceArc<Backlog>) -> Option<Term<'_>> {
-    let (owner, chunks) = &mut *backlog.0.lock().unwrap_or_else(PoisonError::into_inner);
+fn next_effects(env: Env<'_>, deferred: ResourceArc<DeferredEffects>) -> Option<Term<'_>> {
+    let (owner, chunks) = &mut *deferred.0.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(chunk) = chunks.pop_front() else {
         owner.clear();
         return None;
