@@ -53,15 +53,15 @@ defmodule Tiebeam.Registry.Mutex do
   end
 
   defp run(cluster, nodes, name, key, fun) do
-    ticket = make_ref()
+    lock_id = make_ref()
 
     # A member that lacks the process, disconnects or becomes suspect is skipped.
-    for node <- Enum.sort(nodes), do: lock(cluster, {name, node}, {:lock, key, ticket})
+    for node <- Enum.sort(nodes), do: lock(cluster, {name, node}, {:lock, key, lock_id})
 
     try do
       fun.()
     after
-      for node <- nodes, do: :erlang.send({name, node}, {:unlock, key, ticket}, [:noconnect])
+      for node <- nodes, do: :erlang.send({name, node}, {:unlock, key, lock_id}, [:noconnect])
     end
   end
 
@@ -86,7 +86,7 @@ defmodule Tiebeam.Registry.Mutex do
         do: node
   end
 
-  # `locks` maps each held key to `{ticket, monitor, waiters}`, and `keys` a monitor to its key.
+  # `locks` maps each held key to `{lock_id, monitor, waiters}`, and `keys` a monitor to its key.
   @impl true
   def init(parent) do
     # A link is not enough, because a `:normal` exit does not propagate.
@@ -95,21 +95,21 @@ defmodule Tiebeam.Registry.Mutex do
   end
 
   @impl true
-  def handle_call({:lock, key, ticket}, from, state) when is_map_key(state.locks, key),
-    do: {:noreply, update_waiters(state, key, &:queue.in({from, ticket}, &1))}
+  def handle_call({:lock, key, lock_id}, from, state) when is_map_key(state.locks, key),
+    do: {:noreply, update_waiters(state, key, &:queue.in({from, lock_id}, &1))}
 
-  def handle_call({:lock, key, ticket}, from, state),
-    do: {:noreply, grant(state, key, {from, ticket}, :queue.new())}
+  def handle_call({:lock, key, lock_id}, from, state),
+    do: {:noreply, grant(state, key, {from, lock_id}, :queue.new())}
 
   @impl true
   def handle_info({:DOWN, monitor, :process, _pid, _reason}, state)
       when is_map_key(state.keys, monitor),
       do: {:noreply, release(state, state.keys[monitor])}
 
-  def handle_info({:unlock, key, ticket}, state) when is_map_key(state.locks, key) do
-    if elem(state.locks[key], 0) == ticket,
+  def handle_info({:unlock, key, lock_id}, state) when is_map_key(state.locks, key) do
+    if elem(state.locks[key], 0) == lock_id,
       do: {:noreply, release(state, key)},
-      else: {:noreply, update_waiters(state, key, &cancel(&1, ticket))}
+      else: {:noreply, update_waiters(state, key, &cancel(&1, lock_id))}
   end
 
   def handle_info({:parent_down, _monitor, :process, _pid, _reason}, state),
@@ -117,13 +117,13 @@ defmodule Tiebeam.Registry.Mutex do
 
   def handle_info(_message, state), do: {:noreply, state}
 
-  defp cancel(waiters, ticket), do: :queue.delete_with(&match?({_from, ^ticket}, &1), waiters)
+  defp cancel(waiters, lock_id), do: :queue.delete_with(&match?({_from, ^lock_id}, &1), waiters)
 
   defp update_waiters(state, key, fun),
     do: update_in(state.locks[key], &put_elem(&1, 2, fun.(elem(&1, 2))))
 
   defp release(state, key) do
-    {{_ticket, monitor, waiters}, locks} = Map.pop!(state.locks, key)
+    {{_lock_id, monitor, waiters}, locks} = Map.pop!(state.locks, key)
     Monitor.stop(monitor)
     state = %{locks: locks, keys: Map.delete(state.keys, monitor)}
 
@@ -133,10 +133,10 @@ defmodule Tiebeam.Registry.Mutex do
     end
   end
 
-  defp grant(state, key, {{pid, _tag} = from, ticket}, waiters) do
+  defp grant(state, key, {{pid, _tag} = from, lock_id}, waiters) do
     monitor = Monitor.start(pid)
     Calls.send_reply(from, :ok)
-    locks = Map.put(state.locks, key, {ticket, monitor, waiters})
+    locks = Map.put(state.locks, key, {lock_id, monitor, waiters})
     %{locks: locks, keys: Map.put(state.keys, monitor, key)}
   end
 end

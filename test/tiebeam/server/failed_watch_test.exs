@@ -67,7 +67,7 @@ defmodule Tiebeam.Server.FailedWatchTest do
     caller = start_caller(fn -> Services.watch(@cluster) end)
 
     # The server handles the request on behalf of the caller, and dies before it replies.
-    [{:revocable, _ticket, {:watch_services, watch}}] =
+    [{:revocable, _flag, {:watch_services, watch}}] =
       eventually(fn ->
         {:messages, messages} = Process.info(server, :messages)
         with [] <- for({:"$gen_call", {^caller, _tag}, request} <- messages, do: request), do: nil

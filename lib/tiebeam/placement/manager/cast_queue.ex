@@ -1,13 +1,14 @@
 defmodule Tiebeam.Placement.Manager.CastQueue do
   @moduledoc false
   # The casts that a ring has accepted and not started. They are in a table of the manager, so they
-  # outlast a partition's process, which only gets a *ticket* for each.
+  # outlast a partition's process, which only gets a *pointer* for each.
   #
   # A row is `{{slot, origin, number}, key, request}`. The casts of a previous owner sort first.
 
   import Tiebeam.OTP, only: :macros
 
-  # The elements of a runner's cell: whether a cast is running, and the generation of valid tickets.
+  # The elements of a runner's cell: whether a cast is running, and the generation of valid
+  # pointers.
   @running 1
   @generation 2
 
@@ -18,7 +19,7 @@ defmodule Tiebeam.Placement.Manager.CastQueue do
 
   @typedoc "What a manager shares with one runner."
   @type cell :: {:atomics.atomics_ref(), generation :: non_neg_integer}
-  @type ticket :: {__MODULE__, :ets.tid(), id, cell}
+  @type pointer :: {__MODULE__, :ets.tid(), id, cell}
 
   @spec new() :: :ets.tid()
   def new, do: :ets.new(__MODULE__, [:ordered_set, :public, write_concurrency: true])
@@ -70,28 +71,28 @@ defmodule Tiebeam.Placement.Manager.CastQueue do
   @spec new_cell() :: cell
   def new_cell, do: {:atomics.new(2, []), 0}
 
-  @spec send_ticket(runner :: pid, :ets.tid(), id, cell) :: term
-  def send_ticket(runner, table, id, cell),
+  @spec send_pointer(runner :: pid, :ets.tid(), id, cell) :: term
+  def send_pointer(runner, table, id, cell),
     do: send(runner, gen_cast({__MODULE__, table, id, cell}))
 
   @spec running(cell) :: 0 | 1
   def running({atomics, _generation}), do: :atomics.get(atomics, @running)
 
-  @doc "Makes the runner leave the casts of its tickets in the table. Returns a cell for new ones."
+  @doc "Makes the runner leave the casts of its pointers in the table. Returns a cell for new ones."
   @spec cut_off(cell) :: cell
   def cut_off({atomics, _generation}), do: {atomics, :atomics.add_get(atomics, @generation, 1)}
 
   # ---- in the runner
 
-  @doc "Passes a ticket's cast to `handle`. Returns `skipped` if the next owner gets the cast."
-  @spec run(ticket, result, (non_neg_integer, key :: term, request :: term -> result)) :: result
+  @doc "Passes a pointer's cast to `handle`. Returns `skipped` if the next owner gets the cast."
+  @spec run(pointer, result, (non_neg_integer, key :: term, request :: term -> result)) :: result
         when result: term
   def run({__MODULE__, table, {slot, _origin, _number} = id, cell}, skipped, handle) do
     {atomics, generation} = cell
 
     case :atomics.get(atomics, @generation) == generation and :ets.take(table, id) do
       [{_id, key, request}] ->
-        # A runner that serves again gets new tickets.
+        # A runner that serves again gets new pointers.
         Process.delete(__MODULE__)
         :atomics.put(atomics, @running, 1)
         result = handle.(slot, key, request)

@@ -395,7 +395,7 @@ impl<S: Interface> Dispatcher<S> {
             request: request.clone(),
             local: responder.local(),
             threads: Arc::clone(&capacity.threads),
-            ticket: method.is_blocking.then(|| capacity.threads.enqueue()),
+            position: method.is_blocking.then(|| capacity.threads.enqueue()),
             stream,
             slot: Arc::clone(&slot),
             running: running.clone(),
@@ -404,7 +404,7 @@ impl<S: Interface> Dispatcher<S> {
         let (this, capacity, handler) = (Arc::clone(self), Arc::clone(capacity), method.handler);
         let task = async move {
             // As a task, a blocking call may wait before its method has run.
-            let is_timed = invocation.ticket.is_none() || waiting_calls::owns_thread();
+            let is_timed = invocation.position.is_none() || waiting_calls::owns_thread();
             let timing = is_timed.then_some(&capacity.first_poll);
             let span = invocation.request.span();
             let call = catch_panic(handler(service, invocation).instrument(span));

@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::block_in_place;
 use tracing::Span;
 
-use super::dispatcher::blocking::{Threads, Ticket};
+use super::dispatcher::blocking::{QueuePosition, Threads};
 use super::dispatcher::request::{CURRENT, Request};
 use super::dispatcher::waiting_calls;
 use super::responder::Local;
@@ -121,7 +121,7 @@ pub struct Invocation {
     pub(crate) local: Option<Local>,
     pub(crate) threads: Arc<Threads>,
     /// `None` unless the method is blocking.
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) position: Option<QueuePosition>,
     pub(crate) stream: Option<Arc<Sender>>,
     /// Counts the call towards its method's limit.
     pub(crate) slot: Arc<OwnedSemaphorePermit>,
@@ -151,8 +151,8 @@ impl Invocation {
 
     /// Runs a blocking method once one of its threads is free.
     pub async fn blocking(self, method: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
-        let ticket = self.ticket.ok_or(Failure::UndefinedFunction)?;
-        let thread = ticket.acquire().await.map_err(|_| Failure::Draining)?;
+        let position = self.position.ok_or(Failure::UndefinedFunction)?;
+        let thread = position.acquire().await.map_err(|_| Failure::Draining)?;
         let local = self.local;
         // The caller of a cancelled call may have made a later one, which must not be overtaken.
         let unless_cancelled = move |request: &Request| match request.is_cancelled() {

@@ -11,7 +11,7 @@ use tiebeam_wire::{Atom, Reference, Term};
 use tokio::sync::{mpsc, oneshot};
 
 use super::handle::{HandleRequest, Shared};
-use super::machine::{Action, Actor, CallId, Event, Machine, Settings, Ticket, Watch};
+use super::machine::{Action, Actor, CallId, Event, Machine, RequestId, Settings, Watch};
 use super::messages::{Message, NameServerRequest};
 use super::names::{Conflict, Verdict};
 use super::registrar::Outcome;
@@ -151,8 +151,8 @@ struct Driver {
     calls: HashMap<Reference, (Actor, CallId)>,
     watches: HashMap<Watch, Reference>,
     watched: HashMap<Reference, Watch>,
-    waiting: HashMap<Ticket, Waiting>,
-    last_ticket: u64,
+    waiting: HashMap<RequestId, Waiting>,
+    last_request_id: u64,
     /// The events from tasks that the driver has spawned.
     task_events: mpsc::UnboundedReceiver<Event>,
     task_events_tx: mpsc::UnboundedSender<Event>,
@@ -213,7 +213,7 @@ impl Driver {
                 watches: HashMap::new(),
                 watched: HashMap::new(),
                 waiting: HashMap::new(),
-                last_ticket: 0,
+                last_request_id: 0,
                 task_events,
                 task_events_tx,
                 stopping: false,
@@ -279,21 +279,21 @@ impl Driver {
         self.shared.steps.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn ticket(&mut self, waiting: Waiting) -> Ticket {
-        self.last_ticket += 1;
-        let ticket = Ticket(self.last_ticket);
-        self.waiting.insert(ticket, waiting);
-        ticket
+    fn add_waiting(&mut self, waiting: Waiting) -> RequestId {
+        self.last_request_id += 1;
+        let request_id = RequestId(self.last_request_id);
+        self.waiting.insert(request_id, waiting);
+        request_id
     }
 
     fn handle_request(&mut self, request: HandleRequest) -> Event {
         match request {
             HandleRequest::Change(change, done) => {
-                let ticket = self.ticket(Waiting::Change(done));
-                Event::Change { ticket, change }
+                let request_id = self.add_waiting(Waiting::Change(done));
+                Event::Change { request_id, change }
             }
             HandleRequest::Sync(done) => Event::Request {
-                ticket: self.ticket(Waiting::Sync(done)),
+                request_id: self.add_waiting(Waiting::Sync(done)),
                 from: self.name_server.pid().clone(),
                 request: NameServerRequest::Sync(self.node.nodes()),
             },
@@ -328,7 +328,7 @@ impl Driver {
                 let from = reply_to.pid().clone();
                 match NameServerRequest::from_term(request) {
                     Ok(request) => Some(Event::Request {
-                        ticket: self.ticket(Waiting::Caller(reply_to)),
+                        request_id: self.add_waiting(Waiting::Caller(reply_to)),
                         from,
                         request,
                     }),
@@ -397,15 +397,18 @@ impl Driver {
                 request,
                 connect,
             } => self.call(call, from, node, &request, connect),
-            Action::Reply { ticket, reply } => match self.waiting.remove(&ticket) {
+            Action::Reply { request_id, reply } => match self.waiting.remove(&request_id) {
                 Some(Waiting::Caller(reply_to)) => self.reply(reply_to, reply),
                 Some(Waiting::Sync(done)) if reply.is_atom("ok") => drop(done.send(())),
                 // There are too many waiters. Dropping the sender fails this one.
                 Some(Waiting::Sync(_)) => {}
                 Some(Waiting::Change(_)) | None => {}
             },
-            Action::Changed { ticket, outcome } => {
-                if let Some(Waiting::Change(done)) = self.waiting.remove(&ticket) {
+            Action::Changed {
+                request_id,
+                outcome,
+            } => {
+                if let Some(Waiting::Change(done)) = self.waiting.remove(&request_id) {
                     // The change is applied even if the caller stopped waiting.
                     drop(done.send(outcome));
                 }

@@ -65,7 +65,7 @@ pub(crate) struct CallId(pub(crate) u64);
 
 /// Identifies an incoming request that awaits a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Ticket(pub(crate) u64);
+pub(crate) struct RequestId(pub(crate) u64);
 
 /// An input to the state machine.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,7 +80,7 @@ pub(crate) enum Event {
     LockerReceived(Message),
     /// A process called the name server.
     Request {
-        ticket: Ticket,
+        request_id: RequestId,
         from: Pid,
         request: NameServerRequest,
     },
@@ -101,7 +101,10 @@ pub(crate) enum Event {
         verdicts: Vec<Verdict>,
     },
     /// A local request to register or unregister a name.
-    Change { ticket: Ticket, change: Change },
+    Change {
+        request_id: RequestId,
+        change: Change,
+    },
     /// The node is about to close its connections.
     Stopping,
     /// The state machine's deadline has expired.
@@ -137,12 +140,12 @@ pub(crate) enum Action {
     },
     /// Replies to [`Event::Request`].
     Reply {
-        ticket: Ticket,
+        request_id: RequestId,
         reply: Term,
     },
     /// Replies to [`Event::Change`].
     Changed {
-        ticket: Ticket,
+        request_id: RequestId,
         outcome: Outcome,
     },
     /// Monitors a process.
@@ -182,7 +185,7 @@ pub(crate) enum Action {
 /// A pending `sync` call.
 #[derive(Debug)]
 struct Syncer {
-    ticket: Ticket,
+    request_id: RequestId,
     nodes: BTreeSet<Atom>,
 }
 
@@ -326,14 +329,14 @@ impl Machine {
                 }
             }
             Event::Request {
-                ticket,
+                request_id,
                 from,
                 request,
             } => match request {
-                NameServerRequest::Sync(nodes) => self.sync(ticket, &from, nodes),
+                NameServerRequest::Sync(nodes) => self.sync(request_id, &from, nodes),
                 request => {
                     let reply = self.serve(&from, &request);
-                    self.act(Action::Reply { ticket, reply });
+                    self.act(Action::Reply { request_id, reply });
                 }
             },
             Event::Reply { from, call, reply } => match from {
@@ -352,7 +355,7 @@ impl Machine {
                 my_tag,
                 verdicts,
             } => self.verdicts(&node, my_tag, &verdicts),
-            Event::Change { ticket, change } => self.change(ticket, change),
+            Event::Change { request_id, change } => self.change(request_id, change),
             Event::Stopping => {
                 // Peers must not mistake the connections closing one by one for a netsplit.
                 self.config.connect_all = false;
@@ -463,7 +466,7 @@ impl Machine {
     // ---- nodes in sync
 
     /// Replies once the name table is synchronized with all connected nodes in `nodes`.
-    fn sync(&mut self, ticket: Ticket, from: &Pid, nodes: Vec<Atom>) {
+    fn sync(&mut self, request_id: RequestId, from: &Pid, nodes: Vec<Atom>) {
         // A local request lists only connected nodes, although their [`Event::NodeUp`] may still be
         // queued. Other callers may list any node.
         let is_own = *from == self.config.name_server;
@@ -473,9 +476,9 @@ impl Machine {
         });
         if self.syncers.len() >= SYNCERS_MAX {
             let reply = Term::tuple([Term::atom("error"), Term::atom("system_limit")]);
-            return self.act(Action::Reply { ticket, reply });
+            return self.act(Action::Reply { request_id, reply });
         }
-        self.syncers.push(Syncer { ticket, nodes });
+        self.syncers.push(Syncer { request_id, nodes });
         self.reply_to_syncers();
     }
 
@@ -497,9 +500,9 @@ impl Machine {
             .into_iter()
             .partition(|syncer| syncer.nodes.is_empty());
         self.syncers = waiting;
-        for Syncer { ticket, .. } in done {
+        for Syncer { request_id, .. } in done {
             let reply = Term::atom("ok");
-            self.act(Action::Reply { ticket, reply });
+            self.act(Action::Reply { request_id, reply });
         }
     }
 

@@ -10,7 +10,7 @@ use tiebeam_wire::{Atom, Pid, Term};
 
 use super::call::MultiCall;
 use super::locks::GLOBAL;
-use super::machine::{Action, Actor, CallId, Machine, Ticket};
+use super::machine::{Action, Actor, CallId, Machine, RequestId};
 use super::messages::{LockId, NameEntry, NameServerRequest};
 
 /// Upper bound of the first lock retry delay. It doubles each time, up to `MAX_BACKOFF`.
@@ -39,7 +39,7 @@ pub(crate) enum Outcome {
 
 #[derive(Debug)]
 struct Job {
-    ticket: Ticket,
+    request_id: RequestId,
     change: Change,
 }
 
@@ -115,8 +115,8 @@ impl Registrar {
 }
 
 impl Machine {
-    pub(super) fn change(&mut self, ticket: Ticket, change: Change) {
-        self.registrar.jobs.push_back(Job { ticket, change });
+    pub(super) fn change(&mut self, request_id: RequestId, change: Change) {
+        self.registrar.jobs.push_back(Job { request_id, change });
     }
 
     /// Runs the registrar until it can make no more progress.
@@ -198,8 +198,11 @@ impl Machine {
                 outcome,
                 ..
             } => {
-                if let Some(Job { ticket, .. }) = self.registrar.jobs.pop_front() {
-                    self.act(Action::Changed { ticket, outcome });
+                if let Some(Job { request_id, .. }) = self.registrar.jobs.pop_front() {
+                    self.act(Action::Changed {
+                        request_id,
+                        outcome,
+                    });
                 }
                 (Phase::Idle, true)
             }

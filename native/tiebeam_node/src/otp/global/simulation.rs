@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use tiebeam_core::{Instant, Random};
 use tiebeam_wire::{Atom, Pid, Term};
 
-use super::machine::{Action, Actor, CallId, Event, Machine, Settings, Ticket, Watch};
+use super::machine::{Action, Actor, CallId, Event, Machine, RequestId, Settings, Watch};
 use super::messages::{Message, NameEntry, NameServerRequest, VERSION, default_method};
 use super::names::{Conflict, Verdict};
 use super::registrar::{Change, Outcome};
@@ -98,12 +98,12 @@ struct Member {
     /// Other nodes' monitors on local processes.
     watched: Vec<(usize, Watch, Pid)>,
     calls: BTreeMap<CallId, (Actor, usize)>,
-    tickets: BTreeMap<Ticket, (usize, Actor, CallId)>,
+    callers: BTreeMap<RequestId, (usize, Actor, CallId)>,
     /// Packets queued until a link is up.
     queued: BTreeMap<usize, Vec<Packet>>,
     dialling: BTreeSet<usize>,
     connect_requests: Vec<usize>,
-    last_ticket: u64,
+    last_request_id: u64,
     next_process: u32,
     woken_at: Option<u64>,
     pub(super) outcomes: Vec<Outcome>,
@@ -164,11 +164,11 @@ impl World {
                 watching: BTreeMap::new(),
                 watched: Vec::new(),
                 calls: BTreeMap::new(),
-                tickets: BTreeMap::new(),
+                callers: BTreeMap::new(),
                 queued: BTreeMap::new(),
                 dialling: BTreeSet::new(),
                 connect_requests: Vec::new(),
-                last_ticket: 0,
+                last_request_id: 0,
                 next_process: 100,
                 woken_at: None,
                 outcomes: Vec::new(),
@@ -290,8 +290,8 @@ impl World {
                 let id = member.next_process;
                 member.next_process += 1;
                 member.processes.insert(id);
-                member.last_ticket += 1;
-                let ticket = Ticket(member.last_ticket);
+                member.last_request_id += 1;
+                let request_id = RequestId(member.last_request_id);
                 let pid = Pid {
                     id,
                     ..member.machine.config.locker.clone()
@@ -301,7 +301,7 @@ impl World {
                     pid,
                     method: default_method(),
                 });
-                self.step(at, Event::Change { ticket, change });
+                self.step(at, Event::Change { request_id, change });
             }
             Fault::Kill(at) => {
                 self.members[at].alive = false;
@@ -471,7 +471,7 @@ impl World {
             return;
         }
         member.watched.retain(|(watcher, _, _)| *watcher != other);
-        member.tickets.retain(|_, (caller, _, _)| *caller != other);
+        member.callers.retain(|_, (caller, _, _)| *caller != other);
         let node = self.node(other).clone();
         let member = &mut self.members[at];
         let lost: Vec<Watch> = member
@@ -559,14 +559,14 @@ impl World {
                     ..self.members[from].machine.config.locker.clone()
                 };
                 let member = &mut self.members[to];
-                member.last_ticket += 1;
-                let ticket = Ticket(member.last_ticket);
-                member.tickets.insert(ticket, (from, actor, call));
+                member.last_request_id += 1;
+                let request_id = RequestId(member.last_request_id);
+                member.callers.insert(request_id, (from, actor, call));
                 // Round-trip the request through its encoding, because real nodes would drop one
                 // that fails to decode.
                 let request = NameServerRequest::from_term(request.to_term()).expect("well formed");
                 let event = Event::Request {
-                    ticket,
+                    request_id,
                     from: caller,
                     request,
                 };
@@ -682,8 +682,8 @@ impl World {
                 self.members[at].calls.insert(call, (from, to));
                 self.post(at, to, Packet::Call(from, call, request));
             }
-            Action::Reply { ticket, reply } => {
-                if let Some((caller, actor, call)) = self.members[at].tickets.remove(&ticket) {
+            Action::Reply { request_id, reply } => {
+                if let Some((caller, actor, call)) = self.members[at].callers.remove(&request_id) {
                     self.transmit(at, caller, Packet::Reply(actor, call, reply));
                 }
             }

@@ -54,12 +54,12 @@ pub(crate) fn is_pool_full() -> bool {
 type Acquired = Result<OwnedSemaphorePermit, AcquireError>;
 
 /// A call's position in the queue for its method's threads. Dropping it leaves the queue.
-pub(crate) enum Ticket {
+pub(crate) enum QueuePosition {
     Ready(Acquired),
     Queued(Pin<Box<dyn Future<Output = Acquired> + Send + Sync>>),
 }
 
-impl Ticket {
+impl QueuePosition {
     /// Takes a free thread, or else has `waker` woken once there is one.
     fn poll(&mut self, waker: &Waker) {
         if let Self::Queued(thread) = self
@@ -101,22 +101,22 @@ impl Threads {
     }
 
     /// Queues a call on arrival, so that neither its decoding nor its task can change the order.
-    pub(crate) fn enqueue(&self) -> Ticket {
+    pub(crate) fn enqueue(&self) -> QueuePosition {
         if let Ok(thread) = Arc::clone(&self.free).try_acquire_owned() {
-            return Ticket::Ready(Ok(thread));
+            return QueuePosition::Ready(Ok(thread));
         }
         // The semaphore is fair from the first poll on, which the cooperative budget could skip.
         let thread = unconstrained(Arc::clone(&self.free).acquire_owned());
-        let mut ticket = Ticket::Queued(Box::pin(thread));
-        ticket.poll(Waker::noop());
-        ticket
+        let mut position = QueuePosition::Queued(Box::pin(thread));
+        position.poll(Waker::noop());
+        position
     }
 
     /// Lets a call wait without a task. Returns `None` if it need not wait.
-    pub(crate) fn waiter(&self, ticket: &mut Ticket) -> Option<Arc<Waiter>> {
-        let waiter = ticket.is_queued().then(|| Waiter::new(&self.free))?;
-        ticket.poll(&Waker::from(Arc::clone(&waiter)));
-        ticket.is_queued().then_some(waiter)
+    pub(crate) fn waiter(&self, position: &mut QueuePosition) -> Option<Arc<Waiter>> {
+        let waiter = position.is_queued().then(|| Waiter::new(&self.free))?;
+        position.poll(&Waker::from(Arc::clone(&waiter)));
+        position.is_queued().then_some(waiter)
     }
 
     /// Whether a task may use [`Threads::run_inline`].
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tickets_are_served_in_order_of_arrival() {
+    fn calls_are_served_in_order_of_arrival() {
         let threads = Threads::new(1);
         let [first, cancelled, second, third] = std::array::from_fn(|_| threads.enqueue());
         let mut third = Box::pin(third.acquire());

@@ -16,7 +16,7 @@ use crate::node::runtime::Schedulers;
 use crate::service::Interface;
 use crate::service::channel::frame::Rows;
 use crate::service::channel::readers;
-use crate::service::dispatcher::blocking::Ticket;
+use crate::service::dispatcher::blocking::QueuePosition;
 use crate::service::dispatcher::waiting_calls::{self, Job, Waiter};
 use crate::service::invocation::Invocation;
 use crate::service::invocation::arguments::Arguments;
@@ -80,15 +80,15 @@ impl<S: Interface> Dispatcher<S> {
         };
         // Only the repetition of a request with refused rows allows no rows.
         let is_repeated = matches!(invocation.arguments, Arguments::Encoded { rows, .. } if rows == Rows::Nowhere);
-        match &mut invocation.ticket {
+        match &mut invocation.position {
             _ if method.is_stream => Start::Task,
             None => Start::Async(Occupancy::new(capacity)),
             Some(_) if invocation.local.is_none() => Start::Task,
             // A task decodes before it waits, and so keeps the value of a handle that is closed.
-            Some(Ticket::Queued(_)) if may_hold_handle() => Start::Task,
+            Some(QueuePosition::Queued(_)) if may_hold_handle() => Start::Task,
             // Such a call is probably invalid, and has already waited for its turn.
-            Some(Ticket::Queued(_)) if is_repeated => Start::Task,
-            Some(ticket) => match capacity.threads.waiter(ticket) {
+            Some(QueuePosition::Queued(_)) if is_repeated => Start::Task,
+            Some(position) => match capacity.threads.waiter(position) {
                 Some(waiter) => Start::Waiting(waiter),
                 None => Start::Blocking(Arc::clone(capacity)),
             },

@@ -95,9 +95,9 @@ impl Script {
 
     fn request(&mut self, from: &str, request: &str) -> Term {
         let request = NameServerRequest::from_term(term(request)).expect("well formed");
-        let (ticket, from) = (Ticket(9), pid(from));
+        let (request_id, from) = (RequestId(9), pid(from));
         self.event(Event::Request {
-            ticket,
+            request_id,
             from,
             request,
         });
@@ -232,10 +232,10 @@ fn two_nodes_synchronize() {
     let mut script = Script::new();
     let ours = name("ours", "#Pid<a@h,9,0,1>");
     let change = Change::Register(ours);
-    let ticket = Ticket(1);
-    script.event(Event::Change { ticket, change });
+    let request_id = RequestId(1);
+    script.event(Event::Change { request_id, change });
     assert!(script.actions.contains(&Action::Changed {
-        ticket,
+        request_id,
         outcome: Outcome::Done
     }));
 
@@ -646,8 +646,8 @@ fn stalled_peer_is_disconnected() {
 fn responsive_name_server_extends_timeout() {
     let mut script = Script::new();
     let change = Change::Register(name("n", "#Pid<a@h,9,0,1>"));
-    let ticket = Ticket(1);
-    script.event(Event::Change { ticket, change });
+    let request_id = RequestId(1);
+    script.event(Event::Change { request_id, change });
     script
         .acquire_lock()
         .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
@@ -701,8 +701,8 @@ fn lower_node_resolves_conflicts() {
     for (verdict, expected, remaining) in cases {
         let mut script = Script::new();
         let change = Change::Register(ours.clone());
-        let ticket = Ticket(1);
-        script.event(Event::Change { ticket, change });
+        let request_id = RequestId(1);
+        script.event(Event::Change { request_id, change });
         script
             .acquire_lock()
             .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
@@ -739,8 +739,8 @@ fn higher_node_defers_conflict_resolution() {
     });
     let ours = name("n", "#Pid<c@h,9,0,1>");
     let change = Change::Register(ours.clone());
-    let ticket = Ticket(1);
-    script.event(Event::Change { ticket, change });
+    let request_id = RequestId(1);
+    script.event(Event::Change { request_id, change });
     script
         .exchange_hellos()
         .cast(&format!("{{lock_set,{LOCKER_B},true,[],#T}}"))
@@ -759,8 +759,8 @@ fn changes_queue_for_lock() {
     script.joined();
     script.request(LOCKER_B, "{set_lock,{global,x}}");
     let change = Change::Register(name("n", "#Pid<a@h,9,0,1>"));
-    let ticket = Ticket(4);
-    script.event(Event::Change { ticket, change });
+    let request_id = RequestId(4);
+    script.event(Event::Change { request_id, change });
     let lock = "{global,#Pid<a@h,3,0,1>}";
     // The greatest node grants the lock; this one does not.
     let coordinator = format!("b@h {{set_lock,{lock}}}");
@@ -774,11 +774,10 @@ fn changes_queue_for_lock() {
     script.reply(register, Some("yes"));
     script.reply(&format!("b@h {{del_lock,{lock}}}"), Some("true"));
     let outcome = Outcome::Done;
-    assert!(
-        script
-            .actions
-            .contains(&Action::Changed { ticket, outcome })
-    );
+    assert!(script.actions.contains(&Action::Changed {
+        request_id,
+        outcome
+    }));
     assert!(script.machine.locks.is_empty());
 }
 
@@ -892,15 +891,15 @@ fn isolated_node_attempts_rejoin() {
 fn sync_awaits_connected_nodes() {
     let mut script = Script::new();
     script.exchange_hellos();
-    let ticket = Ticket(3);
+    let request_id = RequestId(3);
     let nodes = vec![b(), Atom::of("x@h"), Atom::of("a@h")];
     let event = Event::Request {
-        ticket,
+        request_id,
         from: pid(LOCKER_B),
         request: NameServerRequest::Sync(nodes),
     };
     let done = Action::Reply {
-        ticket,
+        request_id,
         reply: Term::atom("ok"),
     };
     script.event(event.clone());
@@ -921,14 +920,14 @@ fn sync_awaits_connected_nodes() {
 #[test]
 fn sync_awaits_pending_nodeup() {
     let mut script = Script::new();
-    let ticket = Ticket(3);
+    let request_id = RequestId(3);
     let event = Event::Request {
-        ticket,
+        request_id,
         from: script.machine.config.name_server.clone(),
         request: NameServerRequest::Sync(vec![b()]),
     };
     let done = Action::Reply {
-        ticket,
+        request_id,
         reply: Term::atom("ok"),
     };
     script.event(event.clone());
