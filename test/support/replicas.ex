@@ -1,9 +1,11 @@
 defmodule Support.Replicas do
   @moduledoc "Observes and hurries the replicas of state machines."
 
+  alias Tiebeam.Status.Inventory
+
   @doc "Returns a machine's row in this node's status, or `nil`."
   def status(cluster, name) do
-    %{state_machines: %{list: machines}} = Tiebeam.Status.Inventory.read(cluster)
+    %{state_machines: %{list: machines}} = cluster |> Inventory.scan() |> Inventory.truncate()
     Enum.find(machines, &(&1.name == inspect(name)))
   end
 

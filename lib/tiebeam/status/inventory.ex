@@ -19,11 +19,10 @@ defmodule Tiebeam.Status.Inventory do
   # A node is absent until it is found among the participants.
   @share %{state: :absent, reason: nil, supervisor?: false, slots: 0, processes: 0}
 
-  @doc "Reads the local tables, in time linear in their size."
-  @spec read(Tiebeam.name()) :: %{atom => JSON.t()}
-  def read(cluster), do: cluster |> scan() |> truncate()
-
-  @doc "Like `read/1`, with whole lists. Singletons and placed work have their names as `:term`."
+  @doc """
+  Reads the local tables, in time linear in their size. Singletons and placed work have their names
+  as `:term`.
+  """
   @spec scan(Tiebeam.name()) :: map
   def scan(cluster) do
     Map.merge(owners(cluster), %{

@@ -37,13 +37,7 @@ defmodule Tiebeam.Table.Machines do
   @spec put_failure(status, String.t() | nil) :: status
   def put_failure(status, text), do: %{status | failure: text && printable(text)}
 
-  defp printable(text) do
-    for chunk <- text |> String.slice(0, @max_error) |> String.chunk(:valid), into: "" do
-      if String.valid?(chunk),
-        do: chunk,
-        else: for(<<byte <- chunk>>, into: "", do: "\\x" <> Base.encode16(<<byte>>))
-    end
-  end
+  defp printable(text), do: text |> String.slice(0, @max_error) |> Native.printable()
 
   @doc "Publishes the status of the calling replica, if the cluster is running."
   @spec put(Tiebeam.name(), process :: GenServer.name(), status) :: boolean

@@ -70,7 +70,7 @@ defmodule Tiebeam.Placement.CrashLoopTest do
     start_supervised!(%{id: :work, start: start, type: :supervisor})
   end
 
-  defp failing, do: Status.Inventory.read(@cluster).failing.list
+  defp failing, do: Status.Inventory.truncate(Status.Inventory.scan(@cluster)).failing.list
   defp check(path), do: Health.answer(Health.init(cluster: @cluster), [path])
 
   defp assert_reported do

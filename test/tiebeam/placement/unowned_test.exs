@@ -64,7 +64,8 @@ defmodule Tiebeam.Placement.UnownedTest do
       %{kind: :singleton, name: ~s("mailer"), partitions: nil, children: nil}
     ]
 
-    assert Beam.on(beam, Tiebeam.Status.Inventory, :read, [@cluster]).unowned.list == expected
+    inventory = Beam.on(beam, Tiebeam.Status.Inventory, :scan, [@cluster])
+    assert Tiebeam.Status.Inventory.truncate(inventory).unowned.list == expected
     {:ok, status} = Tiebeam.Discovery.JSON.decode(get(page <> "status"))
 
     assert for(row <- status["cluster"]["unowned"]["list"], do: {row["kind"], row["name"]}) ==

@@ -16,6 +16,7 @@ use tiebeam_wire::elixir::inspect;
 use tiebeam_wire::value::{from_bytes, stored, to_vec};
 
 use super::{StateMachine, encoding};
+use crate::util::panic;
 
 /// Maximum length of a command in an error, in bytes.
 const MAX_COMMAND_TEXT: usize = 200;
@@ -30,11 +31,8 @@ pub(super) fn initial<M>(init: &(dyn Fn() -> M + Send)) -> M {
 
 /// Runs the user's code, and turns its panic into an error.
 fn guarded<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(|| stored(work))).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-        Err(format!("panicked: {}", text.unwrap_or("no message")))
-    })
+    catch_unwind(AssertUnwindSafe(|| stored(work)))
+        .unwrap_or_else(|payload| Err(format!("panicked: {}", panic::message(&*payload))))
 }
 
 /// After an error, the state may be partly changed.

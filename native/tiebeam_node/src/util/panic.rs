@@ -32,13 +32,16 @@ pub(crate) fn is_poisoned(message: &str) -> bool {
         || message.ends_with("instance has previously been poisoned")
 }
 
+/// Returns the message of a panic.
+pub(crate) fn message(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message")
+}
+
 /// Logs a panic, and returns it as an exit reason.
 pub(crate) fn log_panic(panic: &(dyn Any + Send)) -> Term {
-    let text = panic
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message");
+    let text = message(panic);
     // A stalled log must not delay the exit.
     deferred_log::sync_scope(|| error!("a process panicked: {text}"));
     Term::tuple([Term::atom("panic"), Term::from(text)])
