@@ -1,43 +1,45 @@
 defmodule Load do
-  @moduledoc "Calls `MyApp.Pricing` from 16 processes without a pause, and checks every reply."
+  @moduledoc "Visits pages from 16 processes without a pause, and checks every reply."
 
-  @counters [elixir: 1, rust: 2, failed: 3]
+  @counters [ok: 1, failed: 2]
 
   def start do
-    load = :counters.new(length(@counters), [])
+    counters = :counters.new(length(@counters), [])
+    tasks = for caller <- 1..16, do: Task.async(fn -> loop(counters, caller, %{}) end)
+    %{counters: counters, tasks: tasks}
+  end
 
-    for _ <- 1..16 do
-      spawn_link(fn ->
-        Logger.metadata(traceparent: "00-#{random_hex(16)}-#{random_hex(8)}-01")
-        loop(load)
-      end)
+  def stop(load) do
+    for task <- load.tasks, do: send(task.pid, :stop)
+    Task.await_many(load.tasks, :infinity)
+  end
+
+  @doc "Returns the number of calls so far that were `:ok`, or that `:failed`."
+  def count(load, outcome), do: :counters.get(load.counters, @counters[outcome])
+
+  def calls(load), do: count(load, :ok) + count(load, :failed)
+
+  # Each caller has its own pages, so it knows how many views each must have.
+  defp loop(counters, caller, views) do
+    path = "/#{caller}/#{:rand.uniform(20)}"
+    views = Map.update(views, path, 1, &(&1 + 1))
+    :counters.add(counters, @counters[visit(path, views[path])], 1)
+
+    receive do
+      :stop -> :ok
+    after
+      0 -> loop(counters, caller, views)
     end
-
-    load
   end
 
-  @doc "Returns the number of calls so far that `:elixir` or `:rust` served, or that `:failed`."
-  def count(load, outcome), do: :counters.get(load, @counters[outcome])
-
-  def calls(load), do: count(load, :elixir) + count(load, :rust) + count(load, :failed)
-
-  defp loop(load) do
-    :counters.add(load, @counters[call(:rand.uniform(1_000))], 1)
-    loop(load)
-  end
-
-  defp call(count) do
-    cents = 320 * count - 50
-
-    case MyApp.Pricing.total(%MyApp.Order{cents: 320, count: count, discount: 50}) do
-      {:ok, {^cents, node}} ->
-        if node == node(), do: :elixir, else: :rust
+  defp visit(path, expected) do
+    case MyApp.Visits.visit(path, "user#{:rand.uniform(10)}") do
+      {:ok, ^expected} ->
+        :ok
 
       other ->
-        IO.inspect(other, label: "failed")
+        IO.inspect(other, label: "expected #{expected} views of #{path}")
         :failed
     end
   end
-
-  defp random_hex(bytes), do: Base.encode16(:crypto.strong_rand_bytes(bytes), case: :lower)
 end

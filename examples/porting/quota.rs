@@ -1,4 +1,4 @@
-//! The quota of the guide's section "The state of a ring".
+//! The Rust port of the quota in docs/distributing_work.md.
 
 use std::collections::HashMap;
 use tiebeam_node::actor::ResultExt;

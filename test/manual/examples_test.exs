@@ -76,11 +76,7 @@ defmodule ExamplesTest.Output do
 
   def check("pool", text), do: mask(text, ~r/(by|on) [ab]@(?=.*\n.)/)
 
-  def check("porting", text) do
-    assert [0, canary, half, 100, 0] = Enum.map(scan(text, ~r/(\d+)%/), &String.to_integer/1)
-    assert canary in 2..8 and half in 25..60
-    mask(text, ~r/\d+%|of \d+/)
-  end
+  def check("porting", text), do: mask(text, ~r/of \d+/)
 
   def check("singleton", text) do
     assert_increasing(numbers(text, "token"))
