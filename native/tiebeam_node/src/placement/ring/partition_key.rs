@@ -5,9 +5,16 @@
 use std::collections::BTreeMap;
 
 use tiebeam_core::placement::partition;
-use tiebeam_wire::Atom;
+use tiebeam_wire::{Atom, Term};
 
 use crate::term::name::Name;
+
+const TAG: &str = "$tiebeam_partition";
+
+/// Whether a key stands for a whole partition.
+pub(super) fn is_placeholder(key: &Term) -> bool {
+    matches!(key.as_tuple(), Some([tag, _]) if tag.is_atom(TAG))
+}
 
 /// Returns a partition's key, after `count` hashes on average, if the partition exists.
 pub(super) fn find(number: u32, count: u32) -> Option<Name> {
@@ -30,6 +37,6 @@ pub(super) fn all(count: u32) -> Vec<Name> {
 }
 
 fn candidates() -> impl Iterator<Item = Name> {
-    let tag = Name::from(Atom::of("$tiebeam_partition"));
+    let tag = Name::from(Atom::of(TAG));
     (0..u32::MAX).map(move |number| Name::from((&tag, number)))
 }

@@ -5,10 +5,14 @@
 //! of one lane after another, which spares a burst of quick casts a task for each. Unless a call
 //! waits for its lane, it needs one of the ring's permits.
 //!
+//! A call to the partition itself follows the earlier casts of all lanes, unless it is marked: its
+//! caller may be one of them.
+//!
 //! [`reentry`](super::reentry) makes two exceptions to this order. A handler's call to its own lane
 //! starts immediately, and a marked call starts once all running requests of its lane are
 //! [blocked](Schedule::block). `schedule/simulation.rs` checks these rules against a model.
 
+mod barriers;
 #[cfg(test)]
 mod simulation;
 
@@ -18,6 +22,8 @@ use std::time::{Duration, Instant};
 
 use tiebeam_wire::Term;
 
+use self::barriers::Barriers;
+use super::partition_key::is_placeholder;
 use crate::placement::queue::Queued;
 use crate::placement::request::{CAST_WAITS, OWN_LANE};
 use crate::placement::runner::MAX_CALLS;
@@ -127,6 +133,7 @@ pub(super) struct Schedule {
     ordering: Ordering,
     added: u64,
     lanes: HashMap<Lane, Requests>,
+    barriers: Barriers,
     /// The lanes whose next cast waits for a worker, in order of arrival.
     ready: BTreeMap<u64, Lane>,
     last_position: u64,
@@ -192,7 +199,9 @@ impl Schedule {
 
     /// Whether a request waits for its turn.
     pub(super) fn has_waiting(&self) -> bool {
-        self.waiting_calls > 0 || self.lanes.values().any(|it| !it.waiting.is_empty())
+        self.waiting_calls > 0
+            || !self.barriers.is_empty()
+            || self.lanes.values().any(|it| !it.waiting.is_empty())
     }
 
     pub(super) fn open(&self) -> Open {
@@ -208,6 +217,23 @@ impl Schedule {
     pub(super) fn add(&mut self, mut request: Queued) {
         request.number = self.added;
         self.added += 1;
+        if !request.is_call() {
+            self.barriers.cast_added();
+        } else if self.barriers.has_casts() && self.follows_all_casts(&request) {
+            return self.barriers.hold(request);
+        }
+        self.add_to_lane(request);
+    }
+
+    fn follows_all_casts(&self, call: &Queued) -> bool {
+        is_placeholder(&call.request.key)
+            && !self.ordering.has_concurrent_casts
+            && !self.ordering.is_by_partition
+            && !call.request.has_mark(CAST_WAITS)
+            && !call.request.has_mark(OWN_LANE)
+    }
+
+    fn add_to_lane(&mut self, mut request: Queued) {
         let is_call = request.is_call();
         let lane = match self.ordering {
             ordering if ordering.has_concurrent_casts && !is_call => Lane::Single(request.number),
@@ -369,6 +395,10 @@ impl Schedule {
         number: u64,
         may_continue: bool,
     ) -> Option<Turn> {
+        self.barriers.cast_finished(number);
+        while let Some(call) = self.barriers.pop_due() {
+            self.add_to_lane(call);
+        }
         if self.finish(&lane, number) {
             if may_continue || self.lanes.get(&lane).is_some_and(Requests::has_callers) {
                 return self.pop_cast(lane);
@@ -384,6 +414,8 @@ impl Schedule {
 
     /// Drops the requests that wait for their turn.
     pub(super) fn cut_off(&mut self) {
+        let casts = |it: &Requests| it.waiting.len() - it.unmarked_calls;
+        self.barriers.cut_off(self.lanes.values().map(casts).sum());
         self.lanes.retain(|_, requests| {
             requests.waiting.clear();
             requests.marked_calls.clear();

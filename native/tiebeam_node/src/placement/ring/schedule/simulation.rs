@@ -51,7 +51,7 @@ impl Source {
         }
     }
 
-    async fn request(&mut self, key: u64, id: u64, kind: Kind) -> Queued {
+    async fn request(&mut self, key: impl Into<Term>, id: u64, kind: Kind) -> Queued {
         let from = (kind != Kind::Cast).then(|| {
             let tag = match kind {
                 Kind::Marked => Term::parse(&format!("[tag | {CAST_WAITS}]")).unwrap(),
@@ -302,6 +302,7 @@ impl World {
         assert!(schedule.ready.is_empty() && !schedule.open.has_early());
         let counts = [schedule.running_calls, schedule.waiting_calls];
         assert_eq!((counts, schedule.workers), ([0; 2], 0));
+        assert!(!schedule.barriers.has_casts());
     }
 }
 
@@ -345,10 +346,40 @@ async fn other_calls_do_not_crowd_out_a_marked_one() {
         }
     }
     assert_eq!(schedule.waiting_calls, MAX_WAITING_CALLS);
-    schedule.add(source.request(0, 7, Kind::Marked).await);
+    schedule.add(source.request(0_u64, 7, Kind::Marked).await);
     let cast = schedule.first_cast(Some(Lane::Key(0_u64.into()))).unwrap();
     schedule.block(&cast.lane, cast.request.number);
     let started = schedule.startable.drain(..).map(|it| id_of(it.request));
     assert_eq!(started.collect::<Vec<_>>(), [7]);
+    source.node.stop().await;
+}
+
+#[tokio::test]
+async fn call_to_a_partition_follows_only_the_earlier_casts() {
+    let (mut source, mut schedule) = (Source::start().await, Schedule::default());
+    let placeholder = |number: u64| Term::tuple([Term::atom("$tiebeam_partition"), number.into()]);
+    let started = |schedule: &mut Schedule| -> Vec<u64> {
+        let turns = schedule.startable.drain(..);
+        turns.map(|it| id_of(it.request)).collect()
+    };
+    schedule.add(source.request(1_u64, 1, Kind::Cast).await);
+    schedule.add(source.request(2_u64, 2, Kind::Cast).await);
+    schedule.add(source.request(placeholder(0), 3, Kind::Call).await);
+    schedule.add(source.request(3_u64, 4, Kind::Cast).await);
+    schedule.add(source.request(4_u64, 5, Kind::Cast).await);
+    // Its caller may be one of the casts.
+    schedule.add(source.request(placeholder(1), 6, Kind::Marked).await);
+    assert_eq!(started(&mut schedule), [6]);
+
+    let mut casts = Vec::new();
+    while let Some(Job::Worker(reserved)) = schedule.next_job() {
+        casts.push(schedule.first_cast(reserved).unwrap());
+    }
+    assert_eq!(casts.len(), 4);
+    for (index, expected) in [(2, &[][..]), (1, &[]), (0, &[3])] {
+        let cast = casts.remove(index);
+        schedule.next_cast(cast.lane, cast.request.number, false);
+        assert_eq!(started(&mut schedule), expected);
+    }
     source.node.stop().await;
 }
