@@ -13,7 +13,14 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   """
   @type cause :: {Child.exit() | :answer, term} | String.t() | [node] | nil
 
-  @type notice :: Core.notice() | :slow_stop | :reset | :handoff_failed | :failing | :unreadable
+  @type notice ::
+          Core.notice()
+          | :slow_stop
+          | :reset
+          | :handoff_failed
+          | :unportable
+          | :failing
+          | :unreadable
 
   @pause_remedy "to outlast longer pauses without voters, raise :unresponsive_timeout"
 
@@ -118,9 +125,12 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   end
 
   defp text(:handoff_failed, children, text) do
-    "failed to hand off #{children}; each stays on this node, and loses its state when that " <>
+    "failed to hand off #{children}; each stays on this node, and may lose its state when that " <>
       "stops: #{text}"
   end
+
+  defp text(:unportable, children, text),
+    do: "handed off #{children} with a value that may fail at its next use: #{text}"
 
   defp text(:handing_on, children, cause) do
     "failed to run #{children}; trying another node, and accepting no new partitions for a " <>

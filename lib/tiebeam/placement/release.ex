@@ -6,13 +6,14 @@ defmodule Tiebeam.Placement.Release do
   alias Tiebeam.Native
 
   @enforce_keys [:resource, :origin, :wake]
-  defstruct @enforce_keys ++ [:timer]
+  defstruct @enforce_keys ++ [:timer, stop?: false]
 
   @type t :: %__MODULE__{
           resource: Native.release(),
           origin: integer,
           wake: term,
-          timer: {reference, deadline :: non_neg_integer} | nil
+          timer: {reference, deadline :: non_neg_integer} | nil,
+          stop?: boolean
         }
 
   @doc """
@@ -23,15 +24,22 @@ defmodule Tiebeam.Placement.Release do
           {[Native.release_action()], t}
   def new(settings, mode, wake) do
     {resource, {actions, deadline}} = Native.release_new(settings, mode)
-    {actions, set_timer(%__MODULE__{resource: resource, origin: now(), wake: wake}, deadline)}
+    stop? = match?({:stop, _plan}, mode)
+    release = %__MODULE__{resource: resource, origin: now(), wake: wake, stop?: stop?}
+    {actions, set_timer(release, deadline)}
   end
 
   @doc "Handles an event."
   @spec step(t, Native.release_event()) :: {[Native.release_action()], t}
   def step(release, event) do
     {actions, deadline} = Native.release_step(release.resource, now() - release.origin, event)
-    {actions, set_timer(release, deadline)}
+    stop? = release.stop? or match?({:escalated, {:stop, _plan}}, event)
+    {actions, set_timer(%{release | stop?: stop?}, deadline)}
   end
+
+  @doc "Returns whether a failed handoff leaves the unit running, instead of dropping its state."
+  @spec may_fail?(t | nil) :: boolean
+  def may_fail?(release), do: release != nil and not release.stop?
 
   @doc "Cancels the timer of a release that is no longer needed."
   @spec cancel(t) :: t

@@ -262,7 +262,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     assert call(supervisor, idle, :get) == {:ok, 1}
   end
 
-  test "a value that works on one VM only is not stored", %{supervisor: supervisor} do
+  test "a value that works on one VM only is refused, except in a stop", %{supervisor: supervisor} do
     state = %{table: :ets.new(:table, [])}
     child = %{id: 1, start: {Agent, :start_link, [Function, :identity, [state]]}}
 
@@ -272,7 +272,16 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
 
     {:ok, _pid} = start(supervisor, 2)
     {:ok, :ok} = call(supervisor, 2, {:put, state})
-    assert capture_log(fn -> restart(supervisor) end) =~ "the child 2: an ETS table at path"
+
+    log =
+      capture_log(fn ->
+        assert Tiebeam.Ring.drain(supervisor, 1_000) == {:error, :timeout}
+        restart(supervisor)
+      end)
+
+    assert log =~ ~r/failed to hand off the child 2; .*: an ETS table at path/
+    assert log =~ ~r/handed off the child 2 with a value .*: an ETS table at path/
+    assert call(supervisor, 2, :get) == {:ok, state}
   end
 
   test "an anonymous function is refused", %{supervisor: supervisor} do

@@ -60,10 +60,23 @@ defmodule Tiebeam.Ring.HandoffTest do
     assert capture_log(&stop/0) =~ "handoff failed: state too large"
   end
 
-  test "a state that works on one VM only is not stored" do
+  test "a value that works on one VM only fails a drain, and costs a stop no state" do
     start(Handoff)
+    assert call(1) == {:ok, 1}
     assert call(:table, {:put, :ets.new(:table, [])}) == {:ok, :ok}
-    assert capture_log(&stop/0) =~ "handoff failed: an ETS table at path [:table"
+
+    log =
+      capture_log(fn ->
+        assert Ring.drain(@ring, 1_000) == {:error, :timeout}
+        assert stored() == []
+        stop()
+      end)
+
+    assert log =~ "cost a partition its state: an ETS table at path [:table"
+    assert log =~ "may fail at its next use: an ETS table at path [:table"
+    start(Handoff)
+    assert get(:key) == {:ok, 1}
+    assert lost(:states) == 0
   end
 
   test "a restart keeps the state, and a kill does not bring an old one back" do
