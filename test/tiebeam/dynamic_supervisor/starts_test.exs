@@ -275,7 +275,7 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
 
     log =
       capture_log(fn ->
-        assert Tiebeam.Ring.drain(supervisor, 1_000) == {:error, :timeout}
+        assert {:timeout, _call} = catch_exit(Tiebeam.Ring.drain(supervisor, 1_000))
         restart(supervisor)
       end)
 

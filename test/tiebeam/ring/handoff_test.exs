@@ -67,7 +67,7 @@ defmodule Tiebeam.Ring.HandoffTest do
 
     log =
       capture_log(fn ->
-        assert Ring.drain(@ring, 1_000) == {:error, :timeout}
+        assert {:timeout, _call} = catch_exit(Ring.drain(@ring, 1_000))
         assert stored() == []
         stop()
       end)
