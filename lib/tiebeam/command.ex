@@ -88,7 +88,7 @@ defmodule Tiebeam.Command do
 
   require Logger
 
-  alias Tiebeam.Arguments
+  alias Tiebeam.{Arguments, Portable}
   alias Tiebeam.Command.{Env, Level, Output, Reader, Shell, Signals}
 
   @typedoc "A program with its arguments, or a shell command string."
@@ -180,6 +180,7 @@ defmodule Tiebeam.Command do
   @spec child_spec(keyword) :: Supervisor.child_spec()
   def child_spec(options) do
     checked = options!(options)
+    options = Keyword.replace(options, :ready, storable(checked.ready))
 
     %{
       id: {__MODULE__, options[:name] || options[:run] || options[:start]},
@@ -188,6 +189,10 @@ defmodule Tiebeam.Command do
       shutdown: checked.grace + checked.stop_timeout + 2 * @exit_margin
     }
   end
+
+  # A cluster refuses to store a pattern that works on this VM only. `options!/1` compiles it again.
+  defp storable(regex),
+    do: if(Portable.check(regex) == :ok, do: regex, else: %{regex | re_pattern: nil})
 
   @doc false
   # Stops like `GenServer.stop/1`, but with this grace period, and says whether it sufficed.

@@ -42,7 +42,10 @@ defmodule Tiebeam.DynamicSupervisor.ChildSpecsTest do
         {Tiebeam.GlobalRegistry, cluster: @cluster, name: __MODULE__.Global, keys: :unique}
       ],
       Tiebeam.Outbox => [{Tiebeam.Outbox, cluster: @cluster}],
-      Tiebeam.Pool => [{Tiebeam.Pool, [child: {Command, @sleep}] ++ @work}],
+      Tiebeam.Pool => [
+        {Tiebeam.Pool, [child: {Command, @sleep}] ++ @work},
+        {Tiebeam.Pool, [child: {Command, run: "echo up; sleep 1000", ready: ~r/up/}] ++ @work}
+      ],
       Tiebeam.Registry => [Names],
       Tiebeam.Ring => [
         {Tiebeam.Ring, [partitions: 1, handler: {Support.RingRecorder, self()}] ++ @work}
