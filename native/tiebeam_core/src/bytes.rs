@@ -9,10 +9,25 @@
 #[cfg(test)]
 pub(crate) mod tests;
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
 use crate::identity::{MAX_NODE_NAME_BYTES, NodeName};
+
+/// Concatenates slices. Short ones need one allocation, and no copy per byte as from an iterator.
+#[inline]
+pub(crate) fn concat(parts: &[&[u8]]) -> Arc<[u8]> {
+    let (mut buffer, mut end) = ([0; 128], 0);
+    for part in parts {
+        let Some(space) = buffer.get_mut(end..end + part.len()) else {
+            return parts.concat().into();
+        };
+        space.copy_from_slice(part);
+        end += part.len();
+    }
+    buffer[..end].into()
+}
 
 /// A decoding error and its byte offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

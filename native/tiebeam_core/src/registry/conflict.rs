@@ -119,8 +119,7 @@ impl Registry {
         gone: Gone,
         ready: &mut Ready,
     ) {
-        if self.names.single(key) == Some(slot) {
-            self.names.remove(key);
+        if self.names.remove_single(key, slot) {
             if self.is_shown(slot) {
                 ready.names.push(Change::Unregistered {
                     key: key.clone(),
@@ -152,8 +151,7 @@ impl Registry {
 
     /// Removes a hidden replica from a name. Its rows are already purged from the table.
     pub(crate) fn remove_claimant(&mut self, slot: Slot, key: &Key, ready: &mut Ready) {
-        if self.names.single(key) == Some(slot) {
-            self.names.remove(key);
+        if self.names.remove_single(key, slot) {
             self.promote(key);
         } else if let Some(name) = self.names.contested_mut(key) {
             name.slots.retain(|&other| other != slot);

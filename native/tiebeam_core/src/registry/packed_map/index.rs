@@ -126,7 +126,7 @@ impl Index {
         self.len += 1;
         if self.len > self.last_home * 3 / 4 {
             let mut pointers = Vec::with_capacity(self.len);
-            pointers.extend(self.iter_from(0));
+            self.iter_from(0).for_each(|pointer| pointers.push(pointer));
             *self = Self::new(&pointers);
         }
     }
