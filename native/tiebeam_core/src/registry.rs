@@ -57,6 +57,7 @@ mod local;
 mod log;
 mod message;
 pub mod name;
+mod pacer;
 mod packed_map;
 mod prefixes;
 mod purge;
@@ -91,6 +92,7 @@ use exchange::Peer;
 use items::Items;
 use liveness::{CheckOrigin, LivenessQuery};
 use log::Log;
+use pacer::Pacer;
 use purge::Purges;
 use registrations::Registrations;
 use replica::{LOCAL, Replica, Slot, Visibility};
@@ -163,6 +165,7 @@ pub struct Registry {
     flushed: u64,
     /// Approximate size of the unflushed operations.
     unflushed_bytes: usize,
+    pacer: Pacer,
     /// Names and memberships that each process holds or awaits, by [index key](local::index_key).
     processes: BTreeSet<(u64, Key)>,
     /// Exited processes that still have entries.
@@ -236,6 +239,7 @@ impl Registry {
             log: Log::new(config.limits.log.min(MAX_LOG)),
             flushed: 0,
             unflushed_bytes: 0,
+            pacer: Pacer::new(),
             processes: BTreeSet::new(),
             exited: BTreeSet::new(),
             scopes: BTreeMap::new(),
@@ -352,7 +356,15 @@ impl Registry {
         self.purge_exited(ready);
         self.continue_purge();
         self.sweep(ready);
-        self.flush(ready);
+        if self.flush_at() == Some(self.now) {
+            self.pacer.sent(self.now, self.log.head() - self.flushed);
+            self.flush(ready);
+        }
+    }
+
+    /// When the unflushed operations are sent, if there are any.
+    fn flush_at(&self) -> Option<Instant> {
+        (self.flushed < self.log.head()).then(|| self.pacer.due_at(self.now))
     }
 
     fn due(&mut self, timer: Timer, ready: &mut Ready) {
@@ -368,18 +380,20 @@ impl Registry {
         }
     }
 
-    /// When to wake the registry if no other event occurs first. Due immediately while a flush,
-    /// purge or sweep is pending.
+    /// When to wake the registry if no other event occurs first. Due immediately while a purge
+    /// or sweep is pending.
     pub fn deadline(&self) -> Option<Instant> {
-        let busy = self.flushed < self.log.head()
-            || !self.exited.is_empty()
+        let busy = !self.exited.is_empty()
             || !self.moving.is_empty()
             || !self.retired.is_empty()
             || !self.purges.is_empty();
         if busy {
             return Some(self.now);
         }
-        self.timers.next()
+        [self.flush_at(), self.timers.next()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Whether the next step may take much longer than others.

@@ -1,6 +1,5 @@
-//! Replication of items from their owner to its peers. Under load, operations leave in batches,
-//! every one to five milliseconds. A comparison of 100,000 names costs 24 KB with 10 changes, and
-//! 170 bytes with none.
+//! Replication of items from their owner to its peers. Under load, operations leave in batches: see
+//! `pacer`. A comparison of 100,000 names costs 24 KB with 10 changes, and 170 bytes with none.
 //!
 //! ```text
 //!   owner                                   peer
