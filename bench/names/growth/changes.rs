@@ -128,13 +128,17 @@ async fn run<F>(callers: usize, operations: impl Iterator<Item = F>) -> Result<(
 where
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
-    let mut tasks = JoinSet::new();
-    for operation in operations {
-        if tasks.len() == callers {
-            tasks.join_next().await.transpose()?.transpose()?;
-        }
-        tasks.spawn(operation);
+    let mut shares: Vec<Vec<F>> = (0..callers).map(|_| Vec::new()).collect();
+    for (number, operation) in operations.enumerate() {
+        shares[number % callers].push(operation);
     }
+    let caller = |share: Vec<F>| async move {
+        for operation in share {
+            operation.await?;
+        }
+        Ok(())
+    };
+    let tasks: JoinSet<_> = shares.into_iter().map(caller).collect();
     tasks.join_all().await.into_iter().collect()
 }
 
