@@ -29,7 +29,8 @@
 //!
 //! [`Ready::names`] updates the driver's table, which serves all reads. Operations are batched
 //! until the registry is woken. The driver ends each turn with a wake-up if [`Registry::deadline`]
-//! is due, so the commands of one turn share a message. Replies do not wait for this flush.
+//! is due, so the commands of one turn share a message. A sustained stream shares fewer: see
+//! `pacer`. Replies do not wait for this flush.
 //!
 //! Names, pids and metadata are compared as bytes, so a term must have the same encoding on all
 //! nodes. Drivers use the external term format and validate names with [`name::check`].
