@@ -61,6 +61,7 @@ pub mod name;
 mod pacer;
 mod packed_map;
 mod prefixes;
+mod processes;
 mod purge;
 mod registrations;
 mod replica;
@@ -94,6 +95,7 @@ use items::Items;
 use liveness::{CheckOrigin, LivenessQuery};
 use log::Log;
 use pacer::Pacer;
+use processes::Processes;
 use purge::Purges;
 use registrations::Registrations;
 use replica::{LOCAL, Replica, Slot, Visibility};
@@ -167,8 +169,7 @@ pub struct Registry {
     /// Approximate size of the unflushed operations.
     unflushed_bytes: usize,
     pacer: Pacer,
-    /// Names and memberships that each process holds or awaits, by [index key](local::index_key).
-    processes: BTreeSet<(u64, Key)>,
+    processes: Processes,
     /// Exited processes that still have entries.
     exited: BTreeSet<Arc<[u8]>>,
     /// The number of entries in each scope.
@@ -241,7 +242,7 @@ impl Registry {
             flushed: 0,
             unflushed_bytes: 0,
             pacer: Pacer::new(),
-            processes: BTreeSet::new(),
+            processes: Processes::default(),
             exited: BTreeSet::new(),
             scopes: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -439,10 +440,7 @@ impl Registry {
             counted, self.scopes,
             "entries of the scopes are counted wrongly"
         );
-        for (_, key) in &self.processes {
-            let known = self.items.get(key).is_some() || self.waiting.contains_key(key);
-            assert!(known, "{key:?} of a process is nowhere");
-        }
+        self.check_processes();
         assert_eq!(self.queries.len(), self.query_by_key.len());
         assert_eq!(self.disputes.len(), self.dispute_of.len());
         self.timers.check();

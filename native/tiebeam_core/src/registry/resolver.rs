@@ -7,7 +7,6 @@ use super::change::{Gone, Loss};
 use super::entry::{Claimant, Item, MAX_LOSERS, Verdict};
 use super::key::Key;
 use super::liveness::CheckOrigin;
-use super::local::index_key;
 use super::replica::{LOCAL, Slot};
 use super::{Registry, Timer};
 use crate::ready::{Question, Ready, Task};
@@ -145,7 +144,6 @@ impl Registry {
         };
         self.put_own(key.clone(), item, ready);
         if tombstone {
-            self.processes.remove(&(index_key(&pid), key.clone()));
             ready.tasks.push(Task::Lost(Loss {
                 key,
                 pid,

@@ -7,7 +7,7 @@ use super::change::Loss;
 use super::command::{Answer, Refusal};
 use super::entry::{Item, OnConflict};
 use super::key::Key;
-use super::local::{Registration, index_key};
+use super::local::Registration;
 use super::{MAX_BACKOFF, PROMOTE_AFTER, Registry, Timer};
 use crate::ready::{Ready, Task};
 use crate::time::Duration;
@@ -76,9 +76,10 @@ impl Registry {
     }
 
     pub(super) fn start_waiting(&mut self, key: &Key, waiting: Waiting) {
-        self.processes
-            .insert((index_key(&waiting.pid), key.clone()));
-        self.waiting.insert(key.clone(), waiting);
+        self.processes.insert(&waiting.pid, key);
+        if let Some(previous) = self.waiting.insert(key.clone(), waiting) {
+            self.unindex(&previous.pid, key);
+        }
     }
 
     /// Schedules promotion of the local standby for a name that may be free: at the end of this
@@ -133,8 +134,7 @@ impl Registry {
             .get(key)
             .is_some_and(|waiting| pid.is_none_or(|pid| *pid == waiting.pid));
         if matches && let Some(waiting) = self.waiting.remove(key) {
-            self.processes
-                .remove(&(index_key(&waiting.pid), key.clone()));
+            self.unindex(&waiting.pid, key);
         }
         matches
     }

@@ -236,11 +236,13 @@ fn put_instance_id(out: &mut Vec<u8>, instance_id: InstanceId) {
     out.put_u64(instance_id.epoch);
 }
 
+#[inline]
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.put(bytes);
 }
 
+#[inline]
 fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number as u8 | 0x80);
@@ -343,6 +345,7 @@ fn read_ranges<T>(
     Ok(decoded)
 }
 
+#[inline]
 fn read_number(input: &mut Reader<'_>) -> Result<u64, DecodeError> {
     let mut number = 0;
     for shift in (0..63).step_by(7) {
@@ -358,6 +361,7 @@ fn read_number(input: &mut Reader<'_>) -> Result<u64, DecodeError> {
     Err(input.invalid("integer too large or not minimally encoded"))
 }
 
+#[inline]
 fn read_counted<'a>(input: &mut Reader<'a>, limit: usize) -> Result<&'a [u8], DecodeError> {
     let length = read_number(input)?;
     match usize::try_from(length) {
@@ -373,6 +377,7 @@ fn read_instance_id(input: &mut Reader<'_>) -> Result<InstanceId, DecodeError> {
     })
 }
 
+#[inline]
 fn read_key(input: &mut Reader<'_>) -> Result<Key, DecodeError> {
     let bytes = read_counted(input, MAX_BYTES)?;
     Key::parse(bytes).ok_or_else(|| input.invalid("invalid key"))
@@ -380,6 +385,7 @@ fn read_key(input: &mut Reader<'_>) -> Result<Key, DecodeError> {
 
 /// Reads an item. Its metadata usually equals the previous item's, `last`, and then shares that
 /// allocation.
+#[inline]
 fn read_item(
     input: &mut Reader<'_>,
     key: &Key,
@@ -430,6 +436,7 @@ fn read_item(
     })
 }
 
+#[inline]
 fn read_operation(
     input: &mut Reader<'_>,
     seq: u64,

@@ -4,6 +4,7 @@
 //! highest one. Each pointer is at its home or behind it, with no gap in between, so most operations
 //! touch one cache line. Any distribution of hashes is correct, and costs at most a linear scan.
 
+use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
@@ -106,10 +107,32 @@ impl Index {
         Err(position)
     }
 
+    /// The pointers with this hash, which are adjacent.
+    #[inline]
+    pub(super) fn run(&self, high: u32) -> &[Pointer] {
+        let Ok(start) = self.search(high, |_| Ordering::Equal) else {
+            return &[];
+        };
+        let slots = &self.slots[start..];
+        let is_past = |&pointer: &Pointer| pointer == GAP || pointer.high != high;
+        &slots[..slots.iter().position(is_past).unwrap_or(slots.len())]
+    }
+
     /// The pointers in order, beginning no later than at this hash.
     pub(super) fn iter_from(&self, high: u32) -> impl Iterator<Item = Pointer> {
         let slots = self.slots[self.home(high)..].iter();
         slots.copied().filter(|&pointer| pointer != GAP)
+    }
+
+    /// All pointers, in order. Gaps are random, so a branch for each would often be mispredicted.
+    pub(super) fn pointers(&self) -> Vec<Pointer> {
+        let (mut pointers, mut next) = (vec![GAP; self.len + 1], 0);
+        for &pointer in &self.slots {
+            pointers[next] = pointer;
+            next += usize::from(pointer.offset != GAP.offset);
+        }
+        pointers.truncate(self.len);
+        pointers
     }
 
     /// Inserts a pointer where [`search`](Self::search) has placed it.
@@ -125,9 +148,7 @@ impl Index {
         }
         self.len += 1;
         if self.len > self.last_home * 3 / 4 {
-            let mut pointers = Vec::with_capacity(self.len);
-            self.iter_from(0).for_each(|pointer| pointers.push(pointer));
-            *self = Self::new(&pointers);
+            *self = Self::new(&self.pointers());
         }
     }
 
