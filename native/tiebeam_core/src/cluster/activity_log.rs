@@ -14,6 +14,7 @@ use crate::membership::{Membership, Status};
 use crate::notice::Notice;
 use crate::raft::group::{Group, Led, Readiness, Report};
 use crate::ready::Ready;
+use crate::registry::Change;
 use crate::time::{Duration, Instant};
 use owners::Owners;
 use rate_limit::RateLimit;
@@ -122,12 +123,7 @@ impl ActivityLog {
                 self.owners.claims_changed(report, has_crashed);
             }
         }
-        for change in ready.names.get(mark.names..).unwrap_or_default() {
-            self.owners.registry_changed(change);
-            if let Some(activity) = self.singletons.registry_changed(change) {
-                self.output.push(now, activity);
-            }
-        }
+        self.observe_names(now, ready.names.get(mark.names..).unwrap_or_default());
         if let Some(group) = group.filter(|_| changed || self.quorum.degraded.is_some()) {
             self.check_quorum(now, members, &group.lost_voters());
         }
@@ -136,6 +132,16 @@ impl ActivityLog {
             self.output.push(now, activity);
         }
         self.output.advance(now);
+    }
+
+    /// The part of [`observe`](Self::observe) for table changes.
+    pub(super) fn observe_names(&mut self, now: Instant, changes: &[Change]) {
+        for change in changes {
+            self.owners.registry_changed(change);
+            if let Some(activity) = self.singletons.registry_changed(change) {
+                self.output.push(now, activity);
+            }
+        }
     }
 
     pub(super) fn unowned(&self) -> &[Unowned] {

@@ -402,9 +402,11 @@ fn stored_supervisors(keys: &Store) -> impl Iterator<Item = &[u8]> {
 }
 
 fn is_placed(key: &Key) -> bool {
-    let prefixes = PARTICIPANTS.iter().map(|(_, prefix)| *prefix);
-    let mut prefixes = prefixes.chain([WORKERS, EVENTUAL_SLOT]);
-    prefixes.any(|prefix| key.name().starts_with(prefix)) && key.scope() == SCOPE
+    let name = key.name();
+    let has_prefix = name.starts_with(WORKERS)
+        || name.starts_with(EVENTUAL_SLOT)
+        || PARTICIPANTS.iter().any(|(_, it)| name.starts_with(it));
+    has_prefix && key.scope() == SCOPE
 }
 
 fn work_of(group: &[u8]) -> Option<WorkId> {
