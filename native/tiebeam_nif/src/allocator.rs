@@ -32,6 +32,7 @@ static ALLOCATOR: Allocator = Allocator;
 
 thread_local! {
     /// Has no destructor, which could allocate. The VM's threads run until it exits.
+    /// `try_with` therefore never fails, but unlike `with`, it is inlined.
     static FREE: [FreeList; CLASSES] = const { [const { FreeList::new() }; CLASSES] };
 }
 
@@ -40,24 +41,28 @@ struct Allocator;
 // SAFETY: a block is freed with the layout that it was allocated with, and so by the same allocator.
 // All blocks of a size class have the same layout, which fits each request of that class.
 unsafe impl GlobalAlloc for Allocator {
+    #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: both allocators have the caller's contract.
         match size_class(layout) {
-            Some((class, layout)) => FREE
-                .with(|lists| lists[class].pop())
-                .unwrap_or_else(|| unsafe { EnifAllocator.alloc(layout) }),
+            Some((class, layout)) => match FREE.try_with(|lists| lists[class].pop()) {
+                Ok(Some(block)) => block,
+                _ => unsafe { EnifAllocator.alloc(layout) },
+            },
             None if layout.size() >= LARGE_BYTES => unsafe { System.alloc(layout) },
             None => unsafe { EnifAllocator.alloc(layout) },
         }
     }
 
+    #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: as above. The caller no longer uses the block.
         match size_class(layout) {
-            Some((class, layout)) => FREE.with(|lists| match lists[class].len.get() < MAX_FREE {
-                true => unsafe { lists[class].push(block) },
-                false => unsafe { EnifAllocator.dealloc(block, layout) },
-            }),
+            Some((class, layout)) => {
+                if FREE.try_with(|lists| unsafe { lists[class].push(block) }) != Ok(true) {
+                    unsafe { EnifAllocator.dealloc(block, layout) }
+                }
+            }
             None if layout.size() >= LARGE_BYTES => unsafe { System.dealloc(block, layout) },
             None => unsafe { EnifAllocator.dealloc(block, layout) },
         }
@@ -89,15 +94,21 @@ impl FreeList {
         }
     }
 
+    /// Returns `false` if the list is full.
+    ///
     /// # Safety
     ///
     /// The block must be unused, and have the size and alignment of a word or more.
     #[inline]
-    unsafe fn push(&self, block: *mut u8) {
+    unsafe fn push(&self, block: *mut u8) -> bool {
+        if self.len.get() == MAX_FREE {
+            return false;
+        }
         let next = self.head.replace(NonNull::new(block));
         // SAFETY: a link fits into a word.
         unsafe { block.cast::<Link>().write(next) };
         self.len.set(self.len.get() + 1);
+        true
     }
 
     #[inline]

@@ -41,8 +41,9 @@ fn next_effects(env: Env<'_>, deferred: ResourceArc<DeferredEffects>) -> Option<
 /// Splits table changes into chunks. A name that is freed and registered again stays in one chunk,
 /// because a caller could claim it in between.
 pub(crate) fn split(changes: &[Change]) -> Vec<&[Change]> {
-    if changes.len() <= CHUNK {
-        return vec![changes];
+    let registers = |change: &Change| matches!(change, Change::Registered(_));
+    if changes.len() <= CHUNK || !changes.iter().any(registers) {
+        return changes.chunks(CHUNK).collect();
     }
     let mut freed = HashMap::new();
     // For each change, the last one that must be in its chunk.
