@@ -72,10 +72,16 @@ defmodule Tiebeam.Server.Calls do
   end
 
   @doc """
-  Fills in the row of a table change. The core omits a row that a call in the same step requested.
+  Fills in the rows of table changes. The core omits a row that a call in the same step requested.
   """
-  @spec with_row(struct, Native.change()) :: Native.change()
-  def with_row(calls, {:requested, call}) do
+  @spec with_rows(struct, [Native.change()]) :: [Native.change()]
+  def with_rows(calls, changes) do
+    if :lists.keymember(:requested, 1, changes),
+      do: Enum.map(changes, &with_row(calls, &1)),
+      else: changes
+  end
+
+  defp with_row(calls, {:requested, call}) do
     case :ets.lookup_element(calls.pending, call, 2) do
       {:replay, _lost, row} ->
         {:registered, row}
@@ -86,7 +92,7 @@ defmodule Tiebeam.Server.Calls do
     end
   end
 
-  def with_row(_calls, change), do: change
+  defp with_row(_calls, change), do: change
 
   @doc "Converts the core's result for a command or registry request to the caller's reply."
   @spec reply(Native.command() | Request.t(), Native.reply()) :: term

@@ -69,7 +69,7 @@ defmodule Tiebeam.Server.RemoteRequest do
     case Registry.Scopes.lookup(cluster, Registry.Name.normalize(key)) do
       [{_key, pid, _meta, owner}]
       when node(caller) != node() and node(pid) != node(caller) and
-             (owner == node() or is_tuple(owner)) ->
+             (owner == node() or not is_atom(owner)) ->
         {:error, {:not_theirs, pid, node(pid)}}
 
       [{_key, pid, _meta, _owner}] ->

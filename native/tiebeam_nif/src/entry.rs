@@ -23,6 +23,7 @@ use crate::dynamic_supervisor::partition::PartitionResource;
 use crate::dynamic_supervisor::replica::ReplicaResource;
 use crate::guard::Guard;
 use crate::listing::Listing;
+use crate::pid_set::PidSet;
 use crate::placement::release::Releasing;
 use crate::raft::{Loaded, Pending};
 use crate::reconciler::Slots;
@@ -98,7 +99,7 @@ unsafe extern "C" fn upgrade(
 /// Opens the resource types. Their names are unique to this library, because the VM matches types
 /// for takeover by name.
 fn open_types(env: Env<'_>) -> bool {
-    static NAMES: LazyLock<[String; 18]> = LazyLock::new(|| {
+    static NAMES: LazyLock<[String; 19]> = LazyLock::new(|| {
         let library = &raw const NAMES;
         let names = [
             "cluster",
@@ -119,6 +120,7 @@ fn open_types(env: Env<'_>) -> bool {
             "search",
             "release",
             "stop",
+            "pids",
         ];
         names.map(|name| format!("{name} of {library:p}\0"))
     });
@@ -141,6 +143,7 @@ fn open_types(env: Env<'_>) -> bool {
         search,
         release,
         stop,
+        pids,
     ] = &*NAMES;
     open_type::<Member>(env, cluster)
         && open_type::<Loaded>(env, loaded)
@@ -160,6 +163,7 @@ fn open_types(env: Env<'_>) -> bool {
         && open_type::<Search>(env, search)
         && open_type::<Releasing>(env, release)
         && open_type::<SharedRecord>(env, stop)
+        && open_type::<PidSet>(env, pids)
 }
 
 fn open_type<T: Resource>(env: Env<'_>, name: &'static str) -> bool {

@@ -24,7 +24,8 @@ defmodule Tiebeam.Registry.ClaimTest do
   end
 
   defp claimed,
-    do: :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, {:claim, :_, :_}}, [], [true]}])
+    do:
+      :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, :"$1"}, [], [{:not, {:is_atom, :"$1"}}]}])
 
   test "concurrent registrations have exactly one winner" do
     for round <- 1..100 do
@@ -100,7 +101,7 @@ defmodule Tiebeam.Registry.ClaimTest do
 
     for name <- [:wanted, :forgotten] do
       :atomics.add(counter, 1, 1)
-      assert :ets.insert_new(@cluster, {{:default, name}, self(), nil, {:claim, dead, :notify}})
+      assert :ets.insert_new(@cluster, {{:default, name}, self(), nil, dead})
     end
 
     other = idle()

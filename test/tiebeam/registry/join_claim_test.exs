@@ -30,7 +30,7 @@ defmodule Tiebeam.Registry.JoinClaimTest do
   defp in_flight, do: :atomics.get(counter(), 1)
 
   defp claimed,
-    do: :ets.select_count(Table.groups_of(@cluster), [{{:_, :_, {:claim, :_}}, [], [true]}])
+    do: :ets.select_count(Table.groups_of(@cluster), [{{:_, :_, :"$1"}, [], [{:is_pid, :"$1"}]}])
 
   # Stops like a caller between its insert and its message. Returns the message.
   defp claim_halfway(group, pid, caller, scope \\ :default) do
@@ -38,7 +38,7 @@ defmodule Tiebeam.Registry.JoinClaimTest do
     :atomics.add(counter(), 1, 1)
 
     true =
-      :ets.insert_new(Table.groups_of(@cluster), {{scope, group, pid}, nil, {:claim, caller}})
+      :ets.insert_new(Table.groups_of(@cluster), {{scope, group, pid}, nil, caller})
 
     {:claim, counter(), {{scope, group, pid}, nil, node()}, Request.command(request)}
   end
@@ -141,7 +141,7 @@ defmodule Tiebeam.Registry.JoinClaimTest do
     for round <- 1..2 do
       claim_halfway(round, pid, dead)
       :atomics.add(counter(), 1, 1)
-      true = :ets.insert_new(@cluster, {{:default, round}, pid, nil, {:claim, dead, :notify}})
+      true = :ets.insert_new(@cluster, {{:default, round}, pid, nil, {dead, :exit}})
 
       eventually(fn ->
         :ok = Group.join(@cluster, make_ref(), pid)

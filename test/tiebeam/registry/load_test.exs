@@ -89,6 +89,40 @@ defmodule Tiebeam.Registry.LoadTest do
     eventually(fn -> Registry.count(@cluster) == 0 end)
   end
 
+  test "a process is monitored once, and forgotten when it exits" do
+    holders = fn -> :sys.get_state(:tiebeam).names.holders end
+    watched = fn -> Tiebeam.Native.pid_set_list(holders.().watched) end
+    pids = for _ <- 1..1_500, do: spawn(Process, :sleep, [:infinity])
+
+    for round <- 1..2, pid <- pids do
+      :ok = Registry.register(@cluster, {round, pid}, pid)
+      :ok = Group.join(@cluster, round, pid)
+      :ok = Registry.unregister(@cluster, {round, pid})
+    end
+
+    # A new watcher reads the set, and a new server fills it in several batches.
+    for helper <- [nil, holders.().watcher, Process.whereis(:tiebeam)] do
+      if helper do
+        Process.exit(helper, :kill)
+        eventually(fn -> Process.whereis(:tiebeam) not in [nil, helper] end)
+        eventually(fn -> holders.().watcher != helper end)
+      end
+
+      watcher = holders.().watcher
+      :sys.get_state(watcher)
+      assert pids -- watched.() == []
+
+      for pid <- pids do
+        {:monitored_by, monitors} = Process.info(pid, :monitored_by)
+        assert Enum.count(monitors, &(&1 == watcher)) == 1
+      end
+    end
+
+    for pid <- pids, do: Process.exit(pid, :kill)
+    eventually(fn -> pids -- watched.() == pids end)
+    assert Group.members(@cluster, 1) == []
+  end
+
   test "a large purge runs in batches, and spares the entries that return meanwhile" do
     for {name, keys} <- [{Names, :unique}, {Topics, :duplicate}],
         do:

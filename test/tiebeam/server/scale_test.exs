@@ -96,7 +96,7 @@ defmodule Tiebeam.Server.ScaleTest do
     %{node: node} = Beam.start_peer(Net.name("p"))
     {:ok, remote} = :erpc.call(node, GenServer, :start, [Counter, {1, 0}])
     timeout = [timeout: 30_000]
-    {:process, _name, counters, _open?} = hd(:ets.lookup(@cluster, :process))
+    {:process, _name, counters} = hd(:ets.lookup(@cluster, :process))
 
     calls = [
       remote: fn -> {:ok, _} = Forwarder.call_one(remote, :up, 30_000, fn -> false end) end,

@@ -98,12 +98,14 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
     Enum.each(keys, &Publisher.unsubscribe(publisher, pid, &1))
   end
 
+  @doc "Returns whether a scope may have a subscriber."
+  @spec used?(struct, scope :: atom) :: boolean
+  def used?(%{scopes: scopes}, scope), do: scopes == :all or is_map_key(scopes, scope)
+
   @doc "Returns whether a name or group has a subscriber."
   @spec subscribed?(struct, scope :: atom, name :: term) :: boolean
-  def subscribed?(%{scopes: scopes} = state, scope, name) do
-    (scopes == :all or is_map_key(scopes, scope)) and
-      Publisher.subscribed?(state.publisher, keys(state, scope, name))
-  end
+  def subscribed?(state, scope, name),
+    do: used?(state, scope) and Publisher.subscribed?(state.publisher, keys(state, scope, name))
 
   @doc "Sends an event to the subscribers of its name or group."
   @spec publish(struct, event :: tuple) :: :ok

@@ -3,6 +3,7 @@ defmodule Tiebeam.Registry.Exits.Holders do
   # Tracks the processes whose names and memberships this node owns, so that their exits are
   # reported to the core.
 
+  alias Tiebeam.Native
   alias Tiebeam.Registry.Exits.Watcher
   alias Tiebeam.Server.Monitor
 
@@ -10,17 +11,25 @@ defmodule Tiebeam.Registry.Exits.Holders do
   # nodes without a registry.
   @max_remote_holders 4096
 
-  # `watcher` monitors the local processes that have or had entries, and `unwatched` lists those
-  # not yet sent to it. `remote_holders` maps remote processes to their monitors.
-  @enforce_keys [:watcher, :tables]
+  # Maximum number of pids per NIF call, which then takes a third of a millisecond.
+  @max_batch 1_024
+
+  # `watcher` monitors the local processes that have or had entries. `watched` is the set of those
+  # sent to it, and `unwatched` lists those to be sent. `remote_holders` maps remote processes to
+  # their monitors.
+  @enforce_keys [:watcher, :watched]
   defstruct @enforce_keys ++ [unwatched: [], remote_holders: %{}]
 
   @spec new() :: struct
-  def new, do: start_watcher(%__MODULE__{watcher: nil, tables: Watcher.new_tables()})
+  def new, do: %__MODULE__{watcher: Watcher.start_link(), watched: Native.pid_set_new()}
 
-  @doc "Starts the watcher, or replaces one that has exited."
-  @spec start_watcher(struct) :: struct
-  def start_watcher(holders), do: %{holders | watcher: Watcher.start_link(holders.tables)}
+  @doc "Replaces a watcher that has exited."
+  @spec restart_watcher(struct) :: struct
+  def restart_watcher(holders) do
+    watcher = Watcher.start_link()
+    Watcher.recover(watcher, holders.watched)
+    %{holders | watcher: watcher}
+  end
 
   @doc "Adds a request's process, if it has one."
   @spec add(struct, pid | nil) :: {:ok, struct} | {:error, term}
@@ -55,16 +64,25 @@ defmodule Tiebeam.Registry.Exits.Holders do
   def watch(%{unwatched: []} = holders), do: holders
 
   def watch(holders) do
-    Watcher.watch(holders.watcher, holders.tables, holders.unwatched)
-    %{holders | unwatched: []}
+    {pids, rest} =
+      if length(holders.unwatched) > @max_batch,
+        do: Enum.split(holders.unwatched, @max_batch),
+        else: {holders.unwatched, []}
+
+    Watcher.watch(holders.watcher, Native.pid_set_insert(holders.watched, pids))
+    watch(%{holders | unwatched: rest})
   end
+
+  @doc "Removes the local processes whose exits the watcher has reported."
+  @spec handle_exits(struct, [pid]) :: :ok
+  def handle_exits(holders, pids), do: Native.pid_set_delete(holders.watched, pids)
 
   @doc "Returns whether a process is alive."
   @spec alive?(struct, pid) :: boolean
   def alive?(_holders, pid) when node(pid) == node(), do: Process.alive?(pid)
   def alive?(holders, pid), do: is_map_key(holders.remote_holders, pid)
 
-  @doc "Removes an exited process."
+  @doc "Removes an exited remote process."
   @spec handle_down(struct, pid) :: struct
   def handle_down(holders, pid),
     do: %{holders | remote_holders: Map.delete(holders.remote_holders, pid)}

@@ -2,91 +2,91 @@ defmodule Tiebeam.Registry.Exits.Watcher do
   @moduledoc false
   # Monitors the local processes that have or had entries. This is a separate process, linked to
   # the server, because a monitor costs as much as all the server's other work for a registration.
-  # The server owns its tables, so that a new watcher continues where a crashed one stopped.
+  # The server keeps the set of these processes, so that a new watcher continues where a crashed
+  # one stopped.
   #
-  # The server calls `watch/3` after submitting the processes to the core, and receives
+  # The server calls `watch/2` after submitting the processes to the core, and receives
   # `{:exited, watcher, pids}`. A process that exits before it is monitored is reported later,
   # like any other. Local lookups never return it.
 
   use GenServer
 
+  alias Tiebeam.{Native, Table}
+
   # Maximum number of exits per message, to keep the server's turns short.
   @max_exited 128
 
-  @typedoc "The monitored processes, and the batches that are not monitored yet."
-  @type tables :: {watched :: :ets.table(), pending :: :ets.table()}
-
-  @spec new_tables() :: tables
-  def new_tables, do: {:ets.new(__MODULE__, [:public]), :ets.new(__MODULE__, [:public])}
-
   @doc "Starts a watcher for the calling process, and links to it."
-  @spec start_link(tables) :: pid
-  def start_link(tables) do
+  @spec start_link() :: pid
+  def start_link do
     {:ok, watcher} =
-      GenServer.start_link(__MODULE__, {self(), tables},
-        spawn_opt: [message_queue_data: :off_heap]
-      )
+      GenServer.start_link(__MODULE__, self(), spawn_opt: [message_queue_data: :off_heap])
 
-    send(watcher, :recover)
     watcher
   end
 
-  @doc "Monitors local processes, each at most once."
-  @spec watch(pid, tables, [pid]) :: :ok
-  def watch(watcher, {_watched, pending}, pids) do
-    batch = {System.unique_integer(), pids}
-    :ets.insert(pending, batch)
-    send(watcher, {:watch, batch})
+  @doc "Monitors local processes."
+  @spec watch(pid, [pid]) :: :ok
+  def watch(_watcher, []), do: :ok
+
+  def watch(watcher, pids) do
+    send(watcher, {:watch, pids})
     :ok
   end
 
-  # `exited` holds the unreported exits, and `count` their number.
+  @doc "Monitors the processes of a crashed watcher. They are too many for the server's heap."
+  @spec recover(pid, Native.pid_set()) :: :ok
+  def recover(watcher, set) do
+    send(watcher, {:recover, set})
+    :ok
+  end
+
   @impl true
-  def init({server, {watched, pending}}) do
+  def init(server) do
     # A link is not enough, because a `:normal` exit does not stop linked processes.
     Process.monitor(server)
-    {:ok, %{server: server, watched: watched, pending: pending, exited: [], count: 0}}
+    {:ok, server}
   end
 
   @impl true
-  def handle_info(message, state) do
-    handle(message, state)
-  rescue
-    # The tables were deleted with the server.
-    ArgumentError -> {:stop, :normal, state}
+  def handle_info({:recover, set}, server),
+    do: handle({:watch, Native.pid_set_list(set)}, server, [], 0)
+
+  def handle_info(message, server), do: handle(message, server, [], 0)
+
+  # `exited` holds the unreported exits, and `count` their number.
+  defp handle({:watch, pids}, server, [], 0) do
+    Enum.each(pids, &Process.monitor/1)
+    {:noreply, server}
   end
 
-  defp handle(:recover, state) do
-    for {pid} <- :ets.tab2list(state.watched), do: Process.monitor(pid)
-    for batch <- :ets.tab2list(state.pending), do: send(self(), {:watch, batch})
-    maybe_flush(state)
+  defp handle({:watch, pids}, server, exited, count) do
+    Enum.each(pids, &Process.monitor/1)
+    drain(server, exited, count)
   end
 
-  defp handle({:watch, {id, pids}}, state) do
-    for pid <- pids, :ets.insert_new(state.watched, {pid}), do: Process.monitor(pid)
-    :ets.delete(state.pending, id)
-    maybe_flush(state)
-  end
+  defp handle({:DOWN, _monitor, :process, server, _reason}, server, _exited, _count),
+    do: {:stop, :normal, server}
 
-  defp handle({:DOWN, _monitor, :process, server, _reason}, %{server: server} = state),
-    do: {:stop, :normal, state}
-
-  defp handle({:DOWN, _monitor, :process, pid, _reason}, state) do
-    maybe_flush(%{state | exited: [pid | state.exited], count: state.count + 1})
-  end
-
-  defp handle(:timeout, state), do: {:noreply, flush(state)}
+  defp handle({:DOWN, _monitor, :process, pid, _reason}, server, exited, count),
+    do: drain(server, [pid | exited], count + 1)
 
   # Drains the mailbox before reporting, unless the batch is full.
-  defp maybe_flush(%{count: 0} = state), do: {:noreply, state}
-  defp maybe_flush(%{count: @max_exited} = state), do: {:noreply, flush(state)}
-  defp maybe_flush(state), do: {:noreply, state, 0}
+  defp drain(server, exited, @max_exited), do: report(server, exited)
 
-  defp flush(state) do
-    send(state.server, {:exited, self(), state.exited})
-    for pid <- state.exited, do: :ets.delete(state.watched, pid)
+  defp drain(server, exited, count) do
+    receive do
+      {:DOWN, _monitor, :process, _pid, _reason} = down -> handle(down, server, exited, count)
+      {:watch, _pids} = watch -> handle(watch, server, exited, count)
+    after
+      0 -> report(server, exited)
+    end
+  end
+
+  defp report(server, exited) do
+    send(server, {:exited, self(), exited})
     # One batch at a time, or a mass exit would queue ahead of probes and Raft messages.
-    Tiebeam.Table.if_running(:ok, fn -> GenServer.call(state.server, :settle, :infinity) end)
-    %{state | exited: [], count: 0}
+    Table.if_running(:ok, fn -> GenServer.call(server, :settle, :infinity) end)
+    {:noreply, server}
   end
 end

@@ -37,10 +37,9 @@ defmodule Tiebeam.Registry.Reads.Selection do
   end
 
   def local_names(cluster, scope) do
-    rows =
-      for owner <- [node(), {:claim, :_, :_}],
-          do: {{{scope, :"$1"}, :"$2", :_, owner}, [], [{{:"$2", :"$1"}}]}
-
+    # The owner of a claim is not an atom.
+    local = {:orelse, {:"=:=", :"$3", node()}, {:not, {:is_atom, :"$3"}}}
+    rows = [{{{scope, :"$1"}, :"$2", :_, :"$3"}, [local], [{{:"$2", :"$1"}}]}]
     listed(read(cluster, fn -> Scopes.select(cluster, scope, rows) end))
   end
 

@@ -67,7 +67,7 @@ defmodule Tiebeam.Registry.Writes.Backpressure do
 
   defp gate(cluster) do
     case Table.read(cluster, fn -> :ets.lookup(cluster, :process) end) do
-      [{:process, name, counters, _open?}] -> {name, counters}
+      [{:process, name, counters}] -> {name, counters}
       [] -> Table.no_cluster!(cluster, [])
     end
   end

@@ -12,18 +12,23 @@ defmodule Tiebeam.Registry.Writes.Unwatched do
   defguardp is_internal(name)
             when is_tuple(name) and tuple_size(name) > 0 and elem(name, 0) == :tiebeam
 
-  @doc "Inserts names of one scope, and deletes those of exited processes. Updates their count."
-  @spec write_names([Native.change()], atom, :ets.table(), notifier :: struct, count) ::
-          {[Native.change()], count}
-        when count: integer
-  def write_names([change | rest] = changes, scope, table, notifier, count) do
+  @doc """
+  Inserts names of one scope, and deletes those of exited processes. Also returns the change in
+  their number.
+  """
+  @spec write_names([Native.change()], atom, :ets.table(), notifier :: struct) ::
+          {[Native.change()], integer}
+  def write_names(changes, scope, table, notifier),
+    do: write_names(changes, scope, table, Notifier.for_scope(notifier, scope), 0)
+
+  defp write_names([change | rest] = changes, scope, table, notifier, count) do
     case write_name(change, scope, table, notifier) do
       nil -> {changes, count}
       difference -> write_names(rest, scope, table, notifier, count + difference)
     end
   end
 
-  def write_names([], _scope, _table, _notifier, count), do: {[], count}
+  defp write_names([], _scope, _table, _notifier, count), do: {[], count}
 
   defp write_name({:registered, {{scope, name} = key, _, _, _} = row}, scope, table, notifier)
        when not is_internal(name) do
@@ -36,8 +41,9 @@ defmodule Tiebeam.Registry.Writes.Unwatched do
   # The exit has already deleted the conflict policies.
   defp write_name({:unregistered, {scope, name}, _pid, :exited}, scope, table, notifier) do
     with {:ok, name} when not is_internal(name) <- decode_name(name),
-         false <- Notifier.name_watched?(notifier, {scope, name}) do
-      :ets.delete(table, {scope, name})
+         key = {scope, name},
+         false <- Notifier.name_watched?(notifier, key) do
+      :ets.delete(table, key)
       -1
     else
       _watched -> nil
@@ -46,27 +52,25 @@ defmodule Tiebeam.Registry.Writes.Unwatched do
 
   defp write_name(_change, _scope, _table, _notifier), do: nil
 
-  @doc "Inserts and deletes memberships."
-  @spec write_members([Native.change()], :ets.table(), notifier :: struct) :: [Native.change()]
-  def write_members([change | rest] = changes, groups, notifier) do
-    if write_member(change, groups, notifier),
-      do: write_members(rest, groups, notifier),
-      else: changes
+  @doc "Inserts and deletes memberships of one scope."
+  @spec write_members([Native.change()], atom, :ets.table(), notifier :: struct) ::
+          [Native.change()]
+  def write_members(changes, scope, groups, notifier) do
+    notifier = Notifier.for_scope(notifier, scope)
+    Enum.drop_while(changes, &write_member(&1, scope, groups, notifier))
   end
 
-  def write_members([], _groups, _notifier), do: []
-
-  defp write_member({:joined, {{scope, key, _pid}, _meta, _node} = row}, groups, notifier),
+  defp write_member({:joined, {{scope, key, _pid}, _meta, _node} = row}, scope, groups, notifier),
     do:
       not Notifier.group_watched?(notifier, scope, Key.to_name(key)) and :ets.insert(groups, row)
 
-  defp write_member({:joined, {{scope, group}, pid, meta, node}}, groups, notifier)
+  defp write_member({:joined, {{scope, group}, pid, meta, node}}, scope, groups, notifier)
        when not is_internal(group) do
     not Notifier.group_watched?(notifier, scope, group) and
       :ets.insert(groups, {{scope, Key.from_name(group), pid}, meta, node})
   end
 
-  defp write_member({:left, {scope, group}, pid, _reason}, groups, notifier) do
+  defp write_member({:left, {scope, group}, pid, _reason}, scope, groups, notifier) do
     with {:ok, group} when not is_internal(group) <- decode_name(group),
          false <- Notifier.group_watched?(notifier, scope, group),
          {:ok, pid} <- Codec.decode(pid),
@@ -74,7 +78,7 @@ defmodule Tiebeam.Registry.Writes.Unwatched do
          else: (_watched -> false)
   end
 
-  defp write_member(_change, _groups, _notifier), do: false
+  defp write_member(_change, _scope, _groups, _notifier), do: false
 
   # Most names are binaries, and the NIF has validated them.
   defp decode_name(<<131, 109, _size::32, text::binary>>), do: {:ok, text}
