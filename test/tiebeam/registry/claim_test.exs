@@ -153,6 +153,24 @@ defmodule Tiebeam.Registry.ClaimTest do
     eventually(fn -> in_flight() == 0 end)
   end
 
+  @tag :capture_log
+  test "a pending claim is local, and keeps its conflict policy over a server crash" do
+    {pid, policies} = {idle(), [:exit, :notify, :standby]}
+    server = Process.whereis(Table.process(@cluster))
+    eventually(fn -> elem(Registry.Writes.Claim.gate(@cluster), 2) end)
+    :erlang.suspend_process(server)
+    for name <- policies, do: :ok = Registry.register(@cluster, name, pid, nil, on_conflict: name)
+    assert claimed() == 3
+    assert Enum.sort(Registry.local_names(@cluster)) == policies
+    Process.exit(server, :kill)
+    eventually(fn -> claimed() == 0 end)
+
+    for name <- policies do
+      policy = Registry.Conflicts.Policies.get(Table.members_of(@cluster), pid, {:default, name})
+      assert policy == {name, nil}
+    end
+  end
+
   @tag options: [entries_per_scope: 600]
   test "a nearly full table enforces its exact limit" do
     pid = idle()
