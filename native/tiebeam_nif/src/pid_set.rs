@@ -1,5 +1,5 @@
-//! A set of local pids outside any process heap, for `Tiebeam.Registry.Exits.Watcher`. It takes a
-//! fifth of the time of an ETS table, which allocates each row.
+//! A set of local pids outside any process heap, for `Tiebeam.Registry.Exits.Watcher`. An ETS
+//! table would be slower, because it allocates each row.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -11,7 +11,7 @@ defmodule Tiebeam.Registry.Exits.Holders do
   # nodes without a registry.
   @max_remote_holders 4096
 
-  # Maximum number of pids per NIF call, which then takes a third of a millisecond.
+  # Maximum number of pids per NIF call, which must return within a millisecond.
   @max_batch 1_024
 
   # `watcher` monitors the local processes that have or had entries. `watched` is the set of those
@@ -64,11 +64,7 @@ defmodule Tiebeam.Registry.Exits.Holders do
   def watch(%{unwatched: []} = holders), do: holders
 
   def watch(holders) do
-    {pids, rest} =
-      if length(holders.unwatched) > @max_batch,
-        do: Enum.split(holders.unwatched, @max_batch),
-        else: {holders.unwatched, []}
-
+    {pids, rest} = Enum.split(holders.unwatched, @max_batch)
     Watcher.watch(holders.watcher, Native.pid_set_insert(holders.watched, pids))
     watch(%{holders | unwatched: rest})
   end
