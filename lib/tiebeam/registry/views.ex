@@ -128,7 +128,7 @@ defmodule Tiebeam.Registry.Views do
         do: View.notify(view, {:register, view.name, key, pid, value})
   end
 
-  # Pending claims have a tuple as their owner. Their events are still to come.
+  # The owner of a pending claim is not an atom. Its events are still to come.
   defp entries(%{kind: :unique} = view) do
     row = {{view.scope, :"$1"}, :"$2", :"$3", :"$4"}
     spec = [{row, [{:is_atom, :"$4"}], [{{:"$1", :"$2", [:"$3"]}}]}]

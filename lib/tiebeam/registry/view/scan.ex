@@ -49,7 +49,7 @@ defmodule Tiebeam.Registry.View.Scan do
     :ok
   end
 
-  # Pending claims have a tuple as their owner. Their events are still to come.
+  # The owner of a pending claim is not an atom. Its events are still to come.
   defp entry({{_scope, key}, pid, value, owner}), do: if(is_atom(owner), do: {key, pid, [value]})
 
   defp entry({{_scope, key, pid}, meta, owner}),
