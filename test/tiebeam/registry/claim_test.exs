@@ -52,6 +52,34 @@ defmodule Tiebeam.Registry.ClaimTest do
     end
   end
 
+  test "a row keeps no binary of which its name or metadata is a slice" do
+    eventually(fn -> elem(Registry.Writes.Claim.gate(@cluster), 2) end)
+    slice = &binary_part(:binary.copy("x", 1_000_000), 1, &1)
+    resource = :atomics.new(1, [])
+
+    for size <- [1, 58, 64, 65, 1_000], scope <- [:default, :"scope_#{size}"] do
+      for {name, meta} <- [
+            {slice.(size), nil},
+            {size, slice.(size)},
+            {-size, {resource, slice.(size)}}
+          ] do
+        :ok = Registry.register(@cluster, name, self(), meta, scope: scope)
+        :ok = Tiebeam.Group.join(@cluster, name, self(), meta, scope: scope)
+        Registry.Writes.Claim.sync(@cluster)
+        assert Registry.lookup(@cluster, name, scope: scope) == {self(), meta}
+        assert Tiebeam.Group.lookup(@cluster, name, scope: scope) == [{self(), meta}]
+      end
+    end
+
+    names = Registry.Scopes.select_all(@cluster, [{{{:_, :_}, :_, :_, :_}, [], [:"$_"]}])
+    rows = names ++ :ets.tab2list(Table.groups_of(@cluster))
+    assert rows |> binaries() |> Enum.map(&:binary.referenced_byte_size/1) |> Enum.max() < 2_000
+  end
+
+  defp binaries(term) when is_tuple(term), do: binaries(Tuple.to_list(term))
+  defp binaries(term) when is_list(term), do: Enum.flat_map(term, &binaries/1)
+  defp binaries(term), do: if(is_binary(term), do: [term], else: [])
+
   test "a caller reads its own registration" do
     pid = idle()
 
