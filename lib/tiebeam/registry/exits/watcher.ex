@@ -55,11 +55,6 @@ defmodule Tiebeam.Registry.Exits.Watcher do
   def handle_info(message, server), do: handle(message, server, [], 0)
 
   # `exited` holds the unreported exits, and `count` their number.
-  defp handle({:watch, pids}, server, [], 0) do
-    Enum.each(pids, &Process.monitor/1)
-    {:noreply, server}
-  end
-
   defp handle({:watch, pids}, server, exited, count) do
     Enum.each(pids, &Process.monitor/1)
     drain(server, exited, count)
@@ -72,6 +67,7 @@ defmodule Tiebeam.Registry.Exits.Watcher do
     do: drain(server, [pid | exited], count + 1)
 
   # Drains the mailbox before reporting, unless the batch is full.
+  defp drain(server, [], 0), do: {:noreply, server}
   defp drain(server, exited, @max_exited), do: report(server, exited)
 
   defp drain(server, exited, count) do
