@@ -3,7 +3,7 @@ Code.require_file("native/mix/nif/compile.tiebeam_nif.exs", __DIR__)
 defmodule Tiebeam.MixProject do
   use Mix.Project
 
-  @version "0.3.0"
+  @version "0.4.0"
   # Only set for `bin/release`.
   @source System.get_env("TIEBEAM_REPOSITORY")
 

@@ -25,10 +25,10 @@ defmodule Tiebeam.CapabilitiesTest do
 
     eventually(fn -> on_a.(:nodes, ["v2"]) == Enum.sort([a.node, rust.node]) end)
     assert on_a.(:all?, ["v2"])
-    assert on_a.(:of, [a.node]) == %{tiebeam: "0.3.0", version: "1.4.0", capabilities: ["v2"]}
+    assert on_a.(:of, [a.node]) == %{tiebeam: "0.4.0", version: "1.4.0", capabilities: ["v2"]}
 
     assert on_a.(:of, [rust.node]) == %{
-             tiebeam: "0.3.0",
+             tiebeam: "0.4.0",
              version: nil,
              capabilities: ["v2", "v3"]
            }
