@@ -11,7 +11,7 @@ defmodule ReleasedDataTest do
   @voter :"keep@127.0.0.1"
   @wait [timeout: 60_000]
   @releases ~w(44e6c1f 82f0277 77c38e8 a29e387 a5d079c 7ef2e78 a4d6042 6f8c8b7 4f43c36) ++
-              ~w(b9a3cb9 191a89a 0d8b5fa e005deb 7969ad6)
+              ~w(b9a3cb9 191a89a 0d8b5fa e005deb 7969ad6 de1cd4e2)
 
   # The releases that have `moving/` and `yielded/`.
   @recent Enum.drop_while(@releases, &(&1 != "7969ad6"))
