@@ -1,5 +1,7 @@
-# Reads the output of `cargo test`. Appends its counts to the directory `report`, and for each failed
-# test, `command` with the arguments that select it.
+# Reads the output of `cargo test`. Appends its counts and times to the directory `report`, and for
+# each failed test, `command` with the arguments that select it.
+
+/^test .* <[0-9.]+s>$/ { print substr($NF, 2, length($NF) - 3), $2 >>(report "/times") }
 
 # A binary prints this heading twice: before the output of its failed tests, and before their names.
 /^failures:$/ { count = 0; listing = 1 }

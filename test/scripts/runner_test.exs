@@ -39,6 +39,19 @@ defmodule RunnerTest do
     assert output =~ ~r/Rust: 6 passed, 0 failed, 2 skipped\nPassed in \d+ s\.\n\z/
   end
 
+  test "a step prints its time, and a run its ten slowest tests" do
+    assert {output, 0} =
+             bash("""
+             cargo() { for n in $(seq 12); do echo "test ring::t$n ... ok <$n.04s>"; done; }
+             step tests cargo_test; summary
+             """)
+
+    cpu = if File.exists?("/proc/stat"), do: ", CPU \\d+ s"
+    assert output =~ ~r/== tests\n\.{12}== tests took \d+ s#{cpu}\n/
+    slowest = for n <- 12..3//-1, do: String.pad_leading("#{n}.0", 7) <> " s  ring::t#{n}\n"
+    assert output =~ "Slowest tests:\n#{slowest}Passed"
+  end
+
   test "a failed run ends with a command for each failed Rust test and crashed binary" do
     assert {output, 1} =
              bash("""
@@ -80,6 +93,7 @@ defmodule RunnerTest do
     ebin = Application.app_dir(:tiebeam, "ebin")
     assert {output, 1} = bash("keep_going all elixir -pa '#{ebin}' '#{file}'; summary")
     assert output =~ "Elixir: 1 passed, 1 failed, 0 skipped\n"
+    assert output =~ " s  #{file}:4\n"
     assert String.ends_with?(output, "failure:\n  mix test --seed 7 #{file}:5\n")
   end
 

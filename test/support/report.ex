@@ -13,13 +13,17 @@ defmodule Support.Report do
 
   @impl true
   def handle_cast({:test_finished, test}, state) when state.directory != nil do
+    location = "#{Path.relative_to_cwd(test.tags.file)}:#{test.tags.line}"
+
+    if test.time > 0,
+      do: append(state, "times", :io_lib.format("~.3f ~ts", [test.time / 1.0e6, location]))
+
     case test.state do
       nil ->
         append(state, "counts", "Elixir 1 0 0")
 
       # A test is invalid if its `setup_all` failed.
       {failure, _reason} when failure in [:failed, :invalid] ->
-        location = "#{Path.relative_to_cwd(test.tags.file)}:#{test.tags.line}"
         append(state, "counts", "Elixir 0 1 0")
         append(state, "repeat", "#{state.command} #{location}")
 
@@ -36,5 +40,5 @@ defmodule Support.Report do
   def handle_cast(_event, state), do: {:noreply, state}
 
   defp append(state, file, line),
-    do: File.write!(Path.join(state.directory, file), line <> "\n", [:append])
+    do: File.write!(Path.join(state.directory, file), "#{line}\n", [:append])
 end
