@@ -4,14 +4,13 @@
 #
 # Fails on ExDoc warnings, and on any public module, function, macro, callback or type that has
 # neither documentation nor `@doc false`.
+Code.require_file("test.d/product.exs", __DIR__)
+
 defmodule Tiebeam.DocsCheck do
   @moduledoc false
 
   def run do
-    app = Mix.Project.config()[:app]
-    Application.load(app)
-    {:ok, modules} = :application.get_key(app, :modules)
-    modules = Enum.reject(modules, &implementation?/1)
+    modules = Enum.reject(Product.modules(), &implementation?/1)
 
     case Enum.flat_map(Enum.sort(modules), &undocumented/1) do
       [] -> Mix.shell().info("every public item of #{length(modules)} modules is documented")

@@ -11,7 +11,7 @@ for {name, programs} <- [{"default", nil} | pairs] do
 
     alias Support.{Net, OsProcess, Scratch, UserShell}
 
-    @moduletag :releases
+    @moduletag releases: if(programs, do: true, else: :default)
     @programs programs
 
     test "a new project compiles and calls a Rust node" do
