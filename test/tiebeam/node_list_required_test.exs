@@ -35,6 +35,7 @@ defmodule Tiebeam.NodeListRequiredTest do
     for options <- [[expect: 1], [expect: 1..3, data_dir: Scratch.dir()], [expect: 1..3] ++ unset] do
       text = refusal(peer, options)
       assert text =~ "join: [node()]" and text =~ "libcluster" and text =~ "application.ex"
+      assert text =~ "If there are no names to list"
     end
 
     for options <- [[], [expect: 3], [expect: 1..3, voter: false], [voters: [peer.node]]],

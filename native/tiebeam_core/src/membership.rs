@@ -87,8 +87,6 @@ const MAX_DUE_PER_STEP: usize = 64;
 /// The state of the membership protocol on this node.
 #[derive(Debug)]
 pub(crate) struct Membership {
-    /// Whether the settings name any seed, if only this node.
-    pub(crate) has_join_list: bool,
     timing: Timing,
     evict: bool,
     mutation: Option<Mutation>,
@@ -148,7 +146,6 @@ impl Membership {
         let mutation = config.mutation;
         #[cfg(not(feature = "mutants"))]
         let mutation = None;
-        let has_join_list = !config.join.is_empty();
         let seeds = config.join.into_iter();
         let peers = Peers::new(seeds.filter(|name| *name != config.node));
         let mut random = Random::from_seed(config.seed);
@@ -165,7 +162,6 @@ impl Membership {
             round_trip: None,
         };
         Self {
-            has_join_list,
             timing: config.timing,
             evict: config.evict,
             mutation,

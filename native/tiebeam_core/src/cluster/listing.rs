@@ -144,7 +144,8 @@ impl Cluster {
             .iter()
             .flatten()
             .chain(self.membership.seeds());
-        let has_list = is_polled || self.membership.has_join_list;
+        // The seeds exclude this node, so a list of only this node is no list.
+        let has_list = is_polled || self.membership.seeds().next().is_some();
         group.set_listed(has_list.then(|| nodes.cloned().collect()), is_polled);
     }
 

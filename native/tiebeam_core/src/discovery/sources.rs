@@ -49,7 +49,9 @@ impl Sources {
         };
         format!(
             "a node without data needs a node list, or it would bootstrap a second Raft group \
-             beside any that is running. {remedy}"
+             beside any that is running. {remedy}. If there are no names to list, expect at least \
+             two voters, or add a witness. Or let each node list itself: it then works alone \
+             until it is connected, and all but one of the Raft groups yield"
         )
     }
 }

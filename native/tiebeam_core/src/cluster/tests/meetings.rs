@@ -116,6 +116,24 @@ fn group_with_a_node_list_yields_only_to_a_group_that_it_names() {
     }
 }
 
+#[test]
+fn nodes_that_list_only_themselves_merge() {
+    let (old, new) = ("old@h", "new@h");
+    for (from, to) in [(old, new), (new, old)] {
+        let mut world = World::with_range();
+        for node in [old, new] {
+            world.start(node, 1, &[node]);
+            world.await_ready(&[node]);
+        }
+        put(&mut world, old, "order");
+
+        meet(&mut world, from, to);
+        let yielded = [old, new].map(|node| has_yielded(&mut world, node));
+        assert_eq!(yielded, [false, true]);
+        world.await_ready(&[old, new]);
+    }
+}
+
 /// A world in which `old@h` has yielded with a key, and the other group has gone.
 fn with_yielded_keys() -> World {
     let mut world = separate_groups(&["laptop@h", "old@h"]);

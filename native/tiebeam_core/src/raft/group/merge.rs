@@ -12,9 +12,9 @@
 //! they count against the keys of a working group with more voters. This ranking is frozen: old and
 //! new nodes must agree on it, and any further rule only moves the loss to the other side.
 //!
-//! A group yields only to one that belongs to the same deployment. If any of its nodes has a node
-//! list or a discovery, that must name a node of the other group. Discovery may still hold a reused
-//! address, so the discovery of the other side must then list this group too.
+//! A group yields only to one that belongs to the same deployment. If any of its nodes lists
+//! other nodes or has a discovery, that must name a node of the other group. Discovery may still hold
+//! a reused address, so the discovery of the other side must then list this group too.
 //! Groups that both keep working need an operator, so their nodes report themselves unhealthy.
 //!
 //! `yielded` describes what the nodes of the losing group do.
