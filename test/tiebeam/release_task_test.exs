@@ -4,6 +4,7 @@ defmodule Tiebeam.ReleaseTaskTest do
 
   alias Support.{Beam, BeamMember, DeployedApplication, Net, ProductionTree, Scratch}
   alias Tiebeam.{DynamicSupervisor, KV, Lock, Pool, Registry, Singleton, StateMachine}
+  alias Tiebeam.Plug.Health
 
   @moduletag :extended
 
@@ -28,6 +29,13 @@ defmodule Tiebeam.ReleaseTaskTest do
   end
 
   defp active?(peer, name), do: Beam.on(peer, Singleton, :owner, [{C, name}]) != nil
+
+  defp checks(peer, cluster) do
+    options = Health.init(cluster: cluster)
+    for path <- ~w(serving health ready), do: Beam.on(peer, Health, :answer, [options, [path]])
+  end
+
+  defp passes_checks?(peer, cluster), do: Enum.all?(checks(peer, cluster), &(elem(&1, 0) == 200))
 
   test "it runs no singleton, warns once, and finishes its own work", %{peer: peer, log: log} do
     assert %{singletons: []} = start_tree(peer, C, expect: 1..3, data_dir: Scratch.dir())
@@ -111,10 +119,14 @@ defmodule Tiebeam.ReleaseTaskTest do
       assert %{singletons: []} = start_tree(peer, cluster, [expect: 1..3] ++ list)
       assert {:error, {:no_group, text}} = Beam.on(peer, Lock, :try_acquire, [cluster, "lock"])
       assert text =~ "`config :tiebeam, standalone: true` to config/test.exs"
+
+      for answer <- checks(peer, cluster),
+          do: assert({503, _type, "this node has no name" <> _advice} = answer)
     end
 
     # A single machine without distribution lists itself.
     assert %{singletons: [:strong, :eventual]} = start_tree(peer, D, expect: 1..3, join: [:a@h])
+    eventually(fn -> passes_checks?(peer, D) end)
 
     # No other node can connect to the name that a service gives the VM.
     name = Beam.on(peer, Tiebeam.Net.Naming, :private_name, ["a"])
@@ -126,6 +138,7 @@ defmodule Tiebeam.ReleaseTaskTest do
     assert %{singletons: []} = start_tree(peer, C, expect: 1..3)
     {:ok, _pid} = Beam.on(peer, Node, :start, [Net.name("a"), :longnames])
     eventually(fn -> active?(peer, :strong) and active?(peer, :eventual) end)
+    eventually(fn -> passes_checks?(peer, C) end)
   end
 
   test "other commands, RELEASE_DISTRIBUTION=none and standalone: true run them", context do

@@ -2,7 +2,8 @@ defmodule Tiebeam.Status.Checks do
   @moduledoc false
   # Runs the core's checks on this node, for `Tiebeam.Plug.Health` and the status.
 
-  alias Tiebeam.{Native, Table}
+  alias Tiebeam.{Native, Standalone, Table}
+  alias Tiebeam.Net.Naming
   alias Tiebeam.Registry.Reads.Scan
   alias Tiebeam.Status.Names
 
@@ -12,7 +13,7 @@ defmodule Tiebeam.Status.Checks do
   @spec run(Tiebeam.name(), check) :: {boolean, String.t()}
   def run(cluster, check) do
     health = Tiebeam.health(cluster)
-    outcomes = outcomes(cluster, observation(cluster), check)
+    outcomes = outcomes(cluster, check)
 
     {outcomes == [:ok],
      Enum.map_join(outcomes, &(subject(&1) <> describe(&1, check, health) <> "\n"))}
@@ -23,9 +24,16 @@ defmodule Tiebeam.Status.Checks do
   def failures(cluster, check) do
     health = Tiebeam.health(cluster)
 
-    for outcome <- outcomes(cluster, observation(cluster), check),
+    for outcome <- outcomes(cluster, check),
         outcome != :ok,
         do: describe(outcome, check, health)
+  end
+
+  # The core of such a VM sees a sound cluster of one node.
+  defp outcomes(cluster, check) do
+    if Standalone.without_singletons?(cluster),
+      do: [{:failed, "has no name, so it cannot reach its cluster; #{Naming.advice()}"}],
+      else: outcomes(cluster, observation(cluster), check)
   end
 
   defp outcomes(cluster, observation, :health) do
