@@ -11,7 +11,11 @@ defmodule Support.DnsServer do
   @doc """
   Options: `:ip` (default `{127, 0, 0, 1}`), `:port` (default a free one), `:zone` (see
   `replace/2`), `:default` (the records of all other names), `:delay` (of UDP responses, in
-  milliseconds), and `:only` (`:tcp`, or `:udp` without truncation).
+  milliseconds), `:only` (`:tcp` or `:udp`), and `:max_datagram` (without EDNS, in bytes).
+
+  With `:limit`, a UDP query without EDNS gets only that many records, and no TC flag. `:edns` is
+  the reaction to a query with EDNS: a response code, `:garbled` or `:silent`. By default it is
+  answered.
   """
   def start_link(opts \\ []), do: GenServer.start_link(__MODULE__, opts)
 
@@ -47,7 +51,9 @@ defmodule Support.DnsServer do
        default: opts[:default],
        delay: opts[:delay] || 0,
        answers: %{},
-       max_datagram: if(opts[:only] == :udp, do: @tcp, else: @udp)
+       limit: opts[:limit],
+       edns: opts[:edns],
+       max_datagram: opts[:max_datagram] || @udp
      }}
   end
 
@@ -127,8 +133,19 @@ defmodule Support.DnsServer do
          do: serve(socket, server)
   end
 
+  defp response(<<id::16, _counts::64, 1::16, _rest::binary>>, %{edns: reaction}, _max_bytes)
+       when reaction != nil do
+    case reaction do
+      :silent -> nil
+      :garbled -> <<id::16, 0x8180::16, 1::16, 1::16, 0::32>>
+      code -> <<id::16, 0x818::12, code::4, 0::64>>
+    end
+  end
+
   defp response(packet, state, max_bytes) do
     {:ok, message} = :inet_dns.decode(packet)
+    sizes = for opt <- :inet_dns.msg(message, :arlist), do: :inet_dns.rr(opt, :udp_payload_size)
+    limit = if sizes == [] and max_bytes != @tcp, do: state.limit
     [question] = :inet_dns.msg(message, :qdlist)
     domain = :inet_dns.dns_query(question, :domain)
     type = :inet_dns.dns_query(question, :type)
@@ -139,7 +156,8 @@ defmodule Support.DnsServer do
           :inet_dns.make_rr(domain: domain, type: type, class: :in, ttl: 30, data: data)
         end
 
-      reply(message, [rcode: code], answers, max_bytes)
+      answers = Enum.take(answers, limit || length(answers))
+      reply(message, [rcode: code], answers, Enum.max([max_bytes | sizes]))
     end
   end
 

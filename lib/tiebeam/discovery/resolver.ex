@@ -2,10 +2,6 @@ defmodule Tiebeam.Discovery.Resolver do
   @moduledoc false
   # Resolves all addresses or SRV targets of a DNS name. Blocking.
   #
-  # `:inet_res.resolve/5` always queries the servers, and retries over TCP if a response is
-  # truncated. `:inet_res.getbyname/3` would also apply the search list, but it reads from a
-  # 100-record cache, which evicts some records of a response to store the others.
-  #
   # The system's resolver hides a failed search domain, so its list can look complete when it is
   # not. It also prefers `/etc/hosts`, where a container that is named like its service finds only
   # itself. So it serves the names that DNS denies, and only if it lists another machine: a node
@@ -120,7 +116,7 @@ defmodule Tiebeam.Discovery.Resolver do
     # An inetrc file overrides resolv.conf.
     timing = for {key, value} <- timing(1_000 * seconds), do: {key, settings[key] || value}
     tcp = [usevc: settings[:usevc] || Conf.tcp?(conf)]
-    search(names, types, system_servers(conf) ++ tcp ++ timing, trust)
+    search(names, types, [nameservers: system_servers(conf)] ++ tcp ++ timing, trust)
   end
 
   defp lookup(name, types, servers, trust) do
@@ -128,17 +124,11 @@ defmodule Tiebeam.Discovery.Resolver do
     search([String.trim_trailing(name, ".")], types, options, trust)
   end
 
-  defp system_servers(conf) do
-    cond do
-      servers = Conf.scoped_servers(conf) -> [nameservers: servers]
-      Tiebeam.OTP.nameservers() == [] -> [nameservers: [@local_server]]
-      true -> []
-    end
-  end
+  defp system_servers(conf),
+    do: with([] <- Conf.scoped_servers(conf) || Tiebeam.OTP.nameservers(), do: [@local_server])
 
-  # In its first round, inet gives each server `timeout / retry`.
-  defp timing(timeout),
-    do: [timeout: @rounds * timeout, retry: @rounds, servfail_retry_timeout: 0]
+  # Each server gets `timeout / retry` in the first round, and twice that in the next.
+  defp timing(timeout), do: [timeout: @rounds * timeout, retry: @rounds]
 
   # Returns the records of the first candidate that has any. If an earlier candidate failed, it
   # may have records too, so the result is `:some`. If no candidate has records, returns the
@@ -186,50 +176,15 @@ defmodule Tiebeam.Discovery.Resolver do
   defp start(%Task{} = running, _types, _options), do: running
 
   defp start(name, types, options) do
-    deadline = deadline()
+    name = to_charlist(name)
+    deadline = System.monotonic_time(:millisecond) + @silence_timeout
 
     Task.async(fn ->
       types
-      |> Enum.map(&Task.async(fn -> {&1, query(name, &1, options, deadline)} end))
+      |> Enum.map(&Task.async(fn -> {&1, Exchange.resolve(name, &1, options, deadline)} end))
       |> Task.await_many(:infinity)
     end)
   end
-
-  # Returns `{:ok, []}` if the servers reply that there are no records.
-  defp query(name, type, options, deadline) do
-    name = to_charlist(name)
-
-    direct = Keyword.put_new_lazy(options, :nameservers, &Tiebeam.OTP.nameservers/0)
-    link_local? = Enum.any?(direct[:nameservers], &(tuple_size(&1) == 3))
-
-    reply =
-      case link_local? or :inet_res.resolve(name, :in, type, options, remaining(deadline)) do
-        unsupported when unsupported in [true, {:error, :formerr}] ->
-          Exchange.resolve(name, type, direct, deadline)
-
-        reply ->
-          reply
-      end
-
-    case reply do
-      {:ok, message} ->
-        # A TCP response can be truncated too, at 64 KiB.
-        Tiebeam.OTP.dns_answers(message, type)
-
-      {:error, {reason, _message}} ->
-        error_result(reason)
-
-      {:error, reason} ->
-        error_result(reason)
-    end
-  end
-
-  defp error_result(:nxdomain), do: {:ok, []}
-  defp error_result(reason), do: {:error, reason}
-
-  defp deadline, do: now() + @silence_timeout
-  defp remaining(deadline), do: max(deadline - now(), 0)
-  defp now, do: System.monotonic_time(:millisecond)
 
   @doc """
   Returns the option schema shared by the DNS strategies, for `Tiebeam.Discovery.options!/3`.

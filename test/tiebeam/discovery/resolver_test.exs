@@ -28,7 +28,8 @@ defmodule Tiebeam.Discovery.ResolverTest do
   hosts = "10.0.0.5 app.internal"
   alone = "10.0.0.7 app.internal app\n127.0.1.1 app.internal"
   # The same records many times, which some servers do not truncate.
-  long = &[only: :udp, zone: %{"app.internal" => Enum.concat(List.duplicate(@records, &1))}]
+  many = &[zone: %{"app.internal" => Enum.concat(List.duplicate(@records, &1))}]
+  long = &([only: :udp, max_datagram: 65_535] ++ many.(&1))
   malformed = "search a..b -- a,b büro #{String.duplicate("x", 64)} shop_net"
   own = to_string(elem(:inet.gethostname(), 1))
 
@@ -51,6 +52,20 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {"all servers fail", :error, servers: [broken, refuses]},
     {"a datagram above 512 bytes", {:ok, :found}, servers: [long.(35)]},
     {"a datagram above 4,096 bytes", {:ok, :found}, servers: [long.(300)]},
+    {"a server cuts an answer without EDNS, and does not flag it", {:ok, :both},
+     servers: [[limit: 1, zone: %{"app.internal" => @records ++ @other}]]},
+    {"a cut answer is too long for EDNS", {:ok, :both},
+     servers: [
+       [limit: 1, zone: %{"app.internal" => Enum.concat(List.duplicate(@records, 99)) ++ @other}]
+     ]},
+    {"only EDNS avoids TCP, which is closed", {:ok, :found},
+     servers: [[only: :udp] ++ many.(32)]},
+    {"EDNS is a format error", {:ok, :found}, servers: [[edns: 1] ++ knows, denies]},
+    {"EDNS is denied", {:ok, :found}, servers: [[edns: 3] ++ knows]},
+    {"EDNS is not implemented, and the answer is long", {:ok, :found},
+     servers: [[edns: 4] ++ many.(35)]},
+    {"EDNS is garbled", {:ok, :found}, servers: [[edns: :garbled, only: :udp] ++ knows]},
+    {"EDNS is dropped", {:ok, :found}, servers: [[edns: :silent] ++ knows, denies]},
     {"only TCP works", {:ok, :found}, conf: "options use-vc", servers: [[only: :tcp] ++ knows]},
     {"a link-local server", {:ok, :found}, conf: "", servers: [[link_local: true] ++ knows]},
     {"a link-local server over TCP", {:ok, :found},
@@ -209,6 +224,11 @@ defmodule Tiebeam.Discovery.ResolverTest do
   defp outcome(:error, _reason, _node), do: :error
   defp outcome(status, [], _node), do: {status, :none}
 
-  defp outcome(status, nodes, node),
-    do: {status, if(Enum.uniq(nodes) == [node], do: :found, else: nodes)}
+  defp outcome(status, nodes, node) do
+    case Enum.split_with(Enum.uniq(nodes), &(&1 == node)) do
+      {[_node], []} -> {status, :found}
+      {[_node], [other]} when other in ["x@10.0.0.6", "x@other"] -> {status, :both}
+      _unexpected -> {status, nodes}
+    end
+  end
 end

@@ -1,11 +1,9 @@
 defmodule Tiebeam.Discovery.Resolver.Exchange do
   @moduledoc false
-  # Sends a DNS query where `:inet_res` cannot: to a link-local server, or after a reply that it
-  # rejects.
+  # Queries name servers one after another, as the C library does.
   #
-  # Newer OTP releases report `:formerr` for a reply that has the TC (truncated)
-  # flag and correct record counts, which is what name servers send. They then neither retry over
-  # TCP nor return the records that fit in a TCP reply.
+  # `:inet_res` cannot reach a link-local server, and gives up on one that drops EDNS queries. On
+  # newer OTP releases it also rejects a truncated reply, instead of retrying over TCP.
 
   @typedoc "A name server. The third element is the interface index of a link-local address."
   @type server ::
@@ -15,28 +13,54 @@ defmodule Tiebeam.Discovery.Resolver.Exchange do
   # Some servers exceed the 512 bytes of RFC 1035 instead of truncating.
   @max_datagram 65_535
 
+  # UDP payload size to advertise with EDNS (RFC 6891). A longer datagram may be fragmented.
+  @edns_payload 1_232
+
+  @malformed {:error, :formerr}
+
   @doc """
   Queries the servers in order until the monotonic `deadline`. Takes the options `:nameservers`,
-  `:timeout`, `:retry` and `:usevc` of `:inet_res.resolve/5`, and returns what that would.
+  `:timeout`, `:retry` and `:usevc` of `:inet_res.resolve/5`. A TCP response can be `:truncated`
+  too, at 64 KiB.
   """
   @spec resolve(charlist, atom, keyword, deadline :: integer) ::
-          {:ok, message :: tuple} | {:error, atom}
+          {:ok | :truncated, records :: [term]} | {:error, atom}
   def resolve(name, type, options, deadline) do
     <<id::16>> = :crypto.strong_rand_bytes(2)
     query = Tiebeam.OTP.encode_dns_query(id, name, type)
     rounds = max(options[:retry], 1)
-    servers = Enum.concat(List.duplicate(options[:nameservers], rounds))
-    limit = fn -> min(now() + div(options[:timeout], rounds), deadline) end
+    attempts = for round <- 0..(rounds - 1), server <- options[:nameservers], do: {round, server}
 
-    Enum.reduce_while(servers, {:error, :no_name_server}, fn server, _failure ->
-      reply = if options[:usevc], do: :retry, else: udp(server, query, limit.())
+    Enum.reduce_while(attempts, {:error, :no_name_server}, fn {round, server}, _failure ->
+      limit = fn -> min(now() + div(options[:timeout] * 2 ** round, rounds), deadline) end
 
-      case with(:retry <- reply, do: tcp(server, query, limit.())) do
-        {:error, reason} when reason != :nxdomain -> {:cont, {:error, reason}}
-        result -> {:halt, result}
+      reply =
+        if options[:usevc], do: :truncated, else: longest_datagram(server, query, type, limit)
+
+      reply = if reply in [:truncated, @malformed], do: tcp(server, query, limit.()), else: reply
+
+      case reply do
+        {:ok, message} -> {:halt, Tiebeam.OTP.dns_answers(message, type)}
+        {:error, :nxdomain} -> {:halt, {:ok, []}}
+        {:error, reason} -> {:cont, {:error, reason}}
       end
     end)
   end
+
+  # Repeats a query with EDNS if its answer has records: without EDNS, Consul returns only three,
+  # and sets no TC flag. The plain query comes first, because some servers reject or drop EDNS.
+  defp longest_datagram(server, query, type, limit) do
+    plain = udp(server, query, limit.())
+    extended = if records?(plain, type), do: udp(server, with_edns(query), limit.())
+    if records?(extended, type), do: extended, else: plain
+  end
+
+  defp records?({:ok, message}, type), do: Tiebeam.OTP.dns_answers(message, type) != {:ok, []}
+  defp records?(reply, _type), do: reply == :truncated
+
+  # Appends an OPT record, as the only additional one.
+  defp with_edns(<<header::binary-size(10), 0::16, question::binary>>),
+    do: <<header::binary, 1::16, question::binary, 0, 41::16, @edns_payload::16, 0::48>>
 
   defp udp(server, query, deadline) do
     %{family: family} = address = socket_address(server)
@@ -59,8 +83,8 @@ defmodule Tiebeam.Discovery.Resolver.Exchange do
   defp receive_datagram(socket, <<id::16, _rest::binary>> = query, deadline) do
     with {:ok, {_address, _port, reply}} <- :gen_udp.recv(socket, 0, remaining(deadline)) do
       case reply do
-        <<^id::16, 1::1, _flags::5, 1::1, _rest::bits>> -> :retry
-        <<^id::16, _rest::binary>> -> with {:error, :formerr} <- decode(reply, query), do: :retry
+        <<^id::16, 1::1, _flags::5, 1::1, _rest::bits>> -> :truncated
+        <<^id::16, _rest::binary>> -> decode(reply, query)
         _stray -> receive_datagram(socket, query, deadline)
       end
     end
@@ -97,10 +121,10 @@ defmodule Tiebeam.Discovery.Resolver.Exchange do
         Tiebeam.OTP.decode_dns(unflagged, truncated == 1)
 
       <<^id::16, 1::1, _flags::11, code::4, _rest::binary>> ->
-        {:error, if(code == 3, do: :nxdomain, else: :servfail)}
+        {:error, Map.get(%{3 => :nxdomain, 5 => :refused}, code, :servfail)}
 
       _other ->
-        {:error, :formerr}
+        @malformed
     end
   end
 

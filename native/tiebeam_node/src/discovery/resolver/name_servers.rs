@@ -6,7 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use hickory_resolver::proto::op::{Message, MessageType, Query, ResponseCode};
+use hickory_resolver::proto::op::{Edns, Message, MessageType, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -30,6 +30,28 @@ const MAX_QUERIES: usize = 8;
 
 /// Size of the receive buffer. Some servers exceed the 512 bytes of RFC 1035 instead of truncating.
 const MAX_DATAGRAM: usize = 65_535;
+
+/// UDP payload size to advertise with EDNS (RFC 6891). A longer datagram may be fragmented.
+const EDNS_PAYLOAD: u16 = 1_232;
+
+const TIMED_OUT: &str = "request timed out";
+
+/// A response over UDP.
+enum Datagram {
+    Whole(Message),
+    Truncated,
+    Malformed,
+}
+
+impl Datagram {
+    fn has_records(&self) -> bool {
+        match self {
+            Self::Whole(response) => !response.answers.is_empty(),
+            Self::Truncated => true,
+            Self::Malformed => false,
+        }
+    }
+}
 
 /// A list of name servers, and the search list that goes with it.
 pub(super) struct NameServers {
@@ -105,14 +127,13 @@ impl NameServers {
         request.metadata.recursion_desired = true;
         request.add_query(query.clone());
         let limit = self.conf.timeout;
-        let timed_out = |_| "request timed out";
         let datagram = match self.conf.tcp {
             true => None,
-            false => (timeout(limit, udp(server, &request)).await).map_err(timed_out)??,
+            false => Some(longest_datagram(server, &request, limit).await?),
         };
         let response = match datagram {
-            Some(response) => response,
-            None => (timeout(limit, tcp(server, &request)).await).map_err(timed_out)??,
+            Some(Datagram::Whole(response)) => response,
+            _ => (timeout(limit, tcp(server, &request)).await).map_err(|_| TIMED_OUT)??,
         };
         match response.metadata.response_code {
             _ if response.metadata.truncation => Err("the response is truncated".into()),
@@ -122,8 +143,27 @@ impl NameServers {
     }
 }
 
-/// Returns `None` if the response is truncated or malformed, so that TCP is worth a try.
-async fn udp(server: SocketAddr, request: &Message) -> Result<Option<Message>, DiscoveryError> {
+/// Repeats a request with EDNS if its answer has records: without EDNS, Consul returns only three,
+/// and sets no TC flag. The plain request comes first, because some servers reject or drop EDNS.
+async fn longest_datagram(
+    server: SocketAddr,
+    request: &Message,
+    limit: Duration,
+) -> Result<Datagram, DiscoveryError> {
+    let plain = (timeout(limit, udp(server, request)).await).map_err(|_| TIMED_OUT)??;
+    if !plain.has_records() {
+        return Ok(plain);
+    }
+    let (mut request, mut edns) = (request.clone(), Edns::new());
+    edns.set_max_payload(EDNS_PAYLOAD);
+    request.set_edns(edns);
+    Ok(match timeout(limit, udp(server, &request)).await {
+        Ok(Ok(extended)) if extended.has_records() => extended,
+        _ => plain,
+    })
+}
+
+async fn udp(server: SocketAddr, request: &Message) -> Result<Datagram, DiscoveryError> {
     let local: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -137,8 +177,11 @@ async fn udp(server: SocketAddr, request: &Message) -> Result<Option<Message>, D
         let length = socket.recv(&mut buffer).await?;
         let datagram = &buffer[..length];
         if datagram.starts_with(&request.metadata.id.to_be_bytes()) {
-            let response = decode(datagram, request).ok();
-            return Ok(response.filter(|response| !response.metadata.truncation));
+            // A truncated response may end within a record, so its TC flag is read directly.
+            return Ok(match datagram.get(2).is_some_and(|flags| flags & 2 != 0) {
+                true => Datagram::Truncated,
+                false => decode(datagram, request).map_or(Datagram::Malformed, Datagram::Whole),
+            });
         }
     }
 }
