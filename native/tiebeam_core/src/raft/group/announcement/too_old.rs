@@ -1,4 +1,5 @@
-//! Refuses the nodes of builds before release 0.2.0, whose announcements end early.
+//! Refuses the nodes of builds before release 0.3.0. Their announcements have a lower release
+//! number, or end early.
 //!
 //! Such a node may hold the data. While it is connected, this node ignores its messages, bootstraps
 //! no Raft group, and does not start to accept traffic without one. A rollout then stops no more
@@ -11,7 +12,10 @@ use crate::identity::NodeName;
 use crate::raft::group::Group;
 use crate::raft::group::state::context::Context;
 
-const ADVICE: &str = "runs a build of Tiebeam before 0.2.0; upgrade its cluster to 0.2.0 \
+/// The number that release 0.3.0 announces.
+pub(crate) const MIN_RELEASE: u8 = 2;
+
+const ADVICE: &str = "runs a build of Tiebeam before 0.3.0; upgrade its cluster to 0.3.0 \
     first, or stop all its nodes before you start this release on their data directories";
 
 impl Context {
@@ -27,7 +31,7 @@ impl Context {
 }
 
 impl Group {
-    pub(crate) fn on_short_announce(&mut self, from: &NodeName) {
+    pub(crate) fn on_old_announce(&mut self, from: &NodeName) {
         let Some(peer) = self.cx.peers.get_mut(from).filter(|it| !it.has_announced) else {
             return;
         };

@@ -23,7 +23,7 @@ pub(crate) struct Peer {
     pub(crate) announcement: Option<Announce>,
     /// Whether the node has announced itself since it connected.
     pub(crate) has_announced: bool,
-    /// Whether it has sent only short announcements on its latest connection. See
+    /// Whether it has sent only outdated announcements on its latest connection. See
     /// [`too_old`](crate::raft::group::announcement::too_old).
     pub(crate) is_too_old: bool,
     /// Whether it was asked for a current announcement, and has sent none since.

@@ -2,11 +2,9 @@
 
 use alloc::vec::Vec;
 
-use super::net::{Net, done, followers, get, node, put, text};
+use super::net::{Net, done, followers, get, put, text};
 use super::ownership::reply;
 use crate::call_id::CallId;
-use crate::raft::group::protocol::codec::decode;
-use crate::raft::group::protocol::message::Message;
 use crate::raft::group::{Answer, Command, MAX_LIST, Read, Request};
 use crate::time::Duration;
 
@@ -41,29 +39,6 @@ fn simultaneous_reads_share_a_request() {
             assert_eq!(group.ready().messages.len(), 2);
         }
     });
-}
-
-#[test]
-fn leader_of_release_0_2_0_gets_the_request_that_it_knows() {
-    for release in [1, 2] {
-        let (mut net, leader) = Net::with_leader("abc");
-        done(net.call(leader, put("key", "value")));
-        let [name, _] = followers(leader);
-        net.pass(100);
-        net.with_group(name, |group, now| {
-            let peer = group.cx.peers.get_mut(&node(leader)).unwrap();
-            peer.announcement.as_mut().unwrap().details.release = release;
-            let (command, timeout) = (get("key", Read::Linear), Duration::from_secs(5));
-            group.asked(now, CallId(100), Request { command, timeout });
-            let message = decode(&group.ready().messages[0].1).unwrap().message;
-            let Message::ReadIndex { requester, .. } = message else {
-                panic!("no request: {message:?}");
-            };
-            assert_eq!(requester.is_some(), release == 2);
-        });
-        let value = text(net.call(name, get("key", Read::Linear)));
-        assert_eq!(value.as_deref(), Some("value"));
-    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::raft::engine::entry::MemberId;
 use crate::raft::group::api::position::Revision;
 use crate::raft::group::protocol::codec::encode;
 use crate::raft::group::protocol::message::{
-    Activity, Announce, Details, Envelope, Message, Tokens,
+    Activity, Announce, Details, Envelope, Message, RELEASE, Tokens,
 };
 
 /// The announcement of `x`, which has bootstrapped `group` alone.
@@ -32,7 +32,10 @@ pub(super) fn announcement(
         record: Some(record),
         expects: 3,
         acknowledged: true,
-        details,
+        details: Details {
+            release: RELEASE,
+            ..details
+        },
     }
 }
 
