@@ -80,7 +80,7 @@ pub(super) enum Message {
 }
 
 /// The round of a message that proves nothing about time. An [`Message::Append`] with it only
-/// advances the commit index, and needs no reply. Older members reply anyway, which is harmless.
+/// advances the commit index, and needs no reply.
 pub(super) const NO_ROUND: u64 = 0;
 
 /// Why a member started an election. The discriminants are used on the wire.

@@ -16,7 +16,7 @@
 //! of any later group.
 //!
 //! With a voter range or a witness, the log starts with a snapshot at the first token. Otherwise it
-//! starts empty, because the initial voters of release 0.2.0 do so, and all must agree. Each
+//! starts empty, because the initial voters must agree on it, whatever release they run. Each
 //! initial voter then takes its first term from the clock, and the leader advances the revisions
 //! before the first command.
 //!

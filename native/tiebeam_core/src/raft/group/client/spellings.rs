@@ -1,9 +1,9 @@
 //! Keeps the [spellings](crate::raft::fsm::fold) of a lock or a strong name from being held at once.
 //!
-//! The state machine treats spellings as separate claims, as release 0.2.0 does: replicas of both
-//! releases must agree on every reply. The client excludes them instead. Of the spellings that the
-//! state machine has granted, the lowest token wins. A later grant is *outranked*: its requester
-//! finds the claim held, and its node releases it.
+//! The state machine treats spellings as separate claims, because replicas of all releases must
+//! agree on every reply, also when they replay a stored log. The client excludes them instead. Of
+//! the spellings that the state machine has granted, the lowest token wins. A later grant is
+//! *outranked*: its requester finds the claim held, and its node releases it.
 //!
 //! Waiters of all spellings share one queue, and ask again only once no spelling is granted. The
 //! next grant then wins, so outranked grants cannot keep displacing one another.
