@@ -146,8 +146,6 @@ impl Variables {
     /// Not trimmed: the cluster refuses an ID that trimming would change.
     fn cluster_id(&self) -> Result<Option<&str>, &'static str> {
         match (self.literal("CLUSTER_ID"), self.literal("CLUSTER")) {
-            // A supervising VM of the previous release passes the ID under this name.
-            (None, id) if self.text("CHANNEL").is_some() => Ok(id),
             // Ignoring it would put this node into another cluster than the one meant.
             (id, Some(meant)) if id != Some(meant) => {
                 Err("TIEBEAM_CLUSTER is not a setting; set TIEBEAM_CLUSTER_ID instead")
@@ -306,13 +304,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_supervisor_may_set_tiebeam_cluster() {
+    fn tiebeam_cluster_is_refused() {
         let id = |variables| settings(variables).map(|settings| settings.cluster.unwrap().cluster);
         assert_eq!(id(&[("CLUSTER_ID", "shop")]).unwrap(), "shop");
-        assert_eq!(
-            id(&[("CLUSTER", "shop"), ("CHANNEL", "7")]).unwrap(),
-            "shop"
-        );
         assert!(
             id(&[("CLUSTER", "shop")])
                 .unwrap_err()
