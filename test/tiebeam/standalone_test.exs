@@ -2,8 +2,8 @@
 defmodule Tiebeam.StandaloneTest do
   use Support.NodeCase, async: true
 
-  alias Support.{Beam, BeamMember, ProductionTree}
-  alias Tiebeam.{Discovery, Options}
+  alias Support.{Beam, BeamMember, Net, ProductionTree}
+  alias Tiebeam.{Discovery, Options, Standalone}
 
   @ready %{leader?: true, singletons: [:strong, :eventual], supervisors: [:strong, :eventual]}
 
@@ -43,6 +43,36 @@ defmodule Tiebeam.StandaloneTest do
     end
 
     assert File.ls!(directory) == []
+  end
+
+  @tag :extended
+  test "a named release that is meant to have peers refuses standalone: true" do
+    peer = BeamMember.start_node(nil)
+    Beam.on(peer, Application, :put_env, [:tiebeam, :standalone, true])
+    Beam.on(peer, System, :put_env, ["RELEASE_ROOT", "/app"])
+    standalone = &Beam.on(peer, Standalone, :options, [Options.validate!([name: C] ++ &1)])
+
+    clustered = [
+      [join: [:a@h]],
+      [voters: [:a@h]],
+      [discovery: [{Discovery.DNS, query: "app.internal"}]],
+      [expect: 3],
+      [expect: 1..2, witness: {Support.Witness, port: 1}]
+    ]
+
+    # A task under `bin/my_app eval` has no name.
+    for options <- clustered, do: assert(%{data_dir: :memory} = standalone.(options))
+
+    name = Net.name("a")
+    {:ok, _pid} = Beam.on(peer, Node, :start, [name, :longnames])
+
+    for options <- clustered,
+        do: assert_raise(ArgumentError, ~r/standalone: true/, fn -> standalone.(options) end)
+
+    assert %{join: []} = standalone.(expect: 1..3, join: [name])
+
+    Beam.on(peer, System, :delete_env, ["RELEASE_ROOT"])
+    for options <- clustered, do: assert(%{data_dir: :memory} = standalone.(options))
   end
 
   test "nil selects the default for every option" do
