@@ -80,10 +80,10 @@ defmodule Integration.DownNodesTest do
 
   test "a Rust node with the option bootstraps beside a VM that never starts Tiebeam" do
     web = BeamMember.start_node(Net.name("web"))
-    args = ~w(--expect 1..3 --down-node-timeout 1)
+    args = ~w(--expect 1..3 --down-node-timeout 1 --data-dir) ++ [Support.Scratch.dir()]
     worker = RustMember.start(Net.name("worker"), join: [web.node], args: args)
 
-    # Without the option, the wait takes a minute.
+    # Without the option, the wait does not end.
     eventually(
       fn -> Beam.on(web, GenServer, :call, [{:tiebeam, worker.node}, :health]).group == :ok end,
       40_000

@@ -65,9 +65,6 @@ const MAX_GAP: Duration = Duration::from_secs(35);
 /// the wait for silent seed nodes, and then that for one node that has arrived.
 const PUNCTUAL_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// How long a node waits for a listed host to boot.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Maximum time from a change in DNS until a node has dialled the new host.
 pub(super) const MAX_POLL_INTERVAL: Duration = Duration::from_secs(9);
 
@@ -140,36 +137,16 @@ impl Start {
     }
 
     /// Whether the nodes must get ready. `late` has the indices of the late nodes.
-    fn must_get_ready(&self, late: &[usize], has_volumes: bool) -> bool {
+    fn must_get_ready(&self, late: &[usize]) -> bool {
         if self.late != Late::Exit {
             return !matches!(self.setting, Setting::Expect(count) if count > self.size);
         }
-        match self.setting {
-            Setting::Range => has_volumes || !self.looks_like_crash_loop(),
-            _ => self.can_start_without(late),
-        }
+        self.can_start_without(late)
     }
 
     /// Whether a node stays listed and never runs Tiebeam, so that nodes with disks wait forever.
     fn lists_absent_node(&self) -> bool {
         self.has_bystander || self.late == Late::Exit && self.discovery != Discovery::Dns
-    }
-
-    /// Whether at least two and half of the listed hosts are down until the late ones arrive. That
-    /// matters only to nodes without disks.
-    fn looks_like_crash_loop(&self) -> bool {
-        let down = self.late_nodes + usize::from(self.has_bystander);
-        self.setting == Setting::Range
-            && self.discovery != Discovery::Join
-            && down >= 2.max(self.size - self.late_nodes)
-    }
-
-    /// Whether a node that arrives at this time may look like a scale-up in a crash loop: the time
-    /// to boot has ended for the bystander, but not for this node, which was listed later.
-    fn looks_like_scale_up(&self, at: Instant, dns_lag: Duration) -> bool {
-        let from = Instant::ZERO + BOOT_TIMEOUT;
-        let until = from + dns_lag + MAX_POLL_INTERVAL;
-        self.has_bystander && self.looks_like_crash_loop() && (from..=until).contains(&at)
     }
 
     /// Whether `expect:` is a number that suffices for two groups, and a listing may be incomplete.
@@ -190,8 +167,7 @@ impl Start {
     fn must_not_wait_for(&self, late: &[usize]) -> bool {
         let is_unreachable = matches!(self.late, Late::Network | Late::Host);
         let gives_up = match self.setting {
-            Setting::Range | Setting::Expect(1) => false,
-            Setting::Expect(_) => !is_unreachable,
+            Setting::Range | Setting::Expect(_) => !is_unreachable,
             Setting::Named => true,
         };
         gives_up && self.discovery == Discovery::Join && self.can_start_without(late)
@@ -315,7 +291,7 @@ impl World {
         };
         let has_volumes = self.plan.has_volumes;
         let mut delay = Duration::from_secs(start.delay);
-        let mut must_get_ready = start.must_get_ready(&late, has_volumes);
+        let mut must_get_ready = start.must_get_ready(&late);
         for (arrived, &id) in late.iter().enumerate() {
             let due = self.now + delay;
             let absent = if exited.is_empty() {
@@ -326,8 +302,6 @@ impl World {
             self.record_ready_times(delay, absent)?;
             let skipped = &mut self.history.ready_times.skipped;
             *skipped = skipped.plus(due.since(self.now));
-            must_get_ready &=
-                has_volumes || !start.looks_like_scale_up(self.now, self.plan.dns_lag);
             match start.late {
                 Late::Vm => self.start_idle(self.nodes[id].machine, Duration::ZERO),
                 Late::Application => self.start_application(id),

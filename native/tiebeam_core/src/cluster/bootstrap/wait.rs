@@ -82,7 +82,7 @@ impl Wait {
         let is_former_host = node.reach == Reach::Unconnected
             && (patience.former_name.as_ref()).is_some_and(|name| name.host() == node.name.host());
         let timeout = match self.missing {
-            // It is down and may hold the data, or it waits for such nodes.
+            // It is down and may hold the data.
             _ if self.is_extended => patience.outage.map(|outage| outage.min(patience.listed)),
             // It is down, or has not started Tiebeam.
             Missing::Boot => patience.boot,

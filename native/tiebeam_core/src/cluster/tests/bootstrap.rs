@@ -373,31 +373,6 @@ fn nodes_that_only_list_each_other_bootstrap_one_group() {
 }
 
 #[test]
-fn diskless_node_gives_a_booting_one_a_minute() {
-    for (is_listed, has_vm, waits) in [
-        (true, true, true),
-        (true, false, true),
-        (false, true, true),
-        (false, false, false),
-    ] {
-        let mut world = World::with_range().diskless();
-        if has_vm {
-            world.add("other@h", None);
-        }
-        world.start("new@h", 1, if is_listed { &[] } else { &["other@h"] });
-        if is_listed {
-            world.list("new@h", &["new@h", "other@h"]);
-        }
-        let elapsed = world.run_until(62_000, |world| world.is_ready("new@h"));
-        let expected = if waits { 60_000..62_000 } else { 0..1_000 };
-        assert!(
-            expected.contains(&elapsed),
-            "{elapsed} ms: listed {is_listed}, VM {has_vm}"
-        );
-    }
-}
-
-#[test]
 fn ready_when_alone_bootstraps_from_any_listing() {
     let mut world = World::with_range();
     world.policy.ready_when_alone = true;

@@ -1,5 +1,5 @@
-//! No Raft group is bootstrapped during an outage of the listed nodes. Where nodes with disks wait
-//! for longer than those without, see [`disks`](super::disks).
+//! Nodes with disks bootstrap no Raft group during an outage of the listed nodes, and nodes without
+//! disks do. See also [`disks`](super::disks).
 
 use alloc::format;
 use alloc::string::String;
@@ -22,44 +22,33 @@ fn add(world: &mut World, added: usize, running: &[&str], down: &[&str]) {
     }
 }
 
-/// Runs `test` in a world with a voter range, with and without disks.
-fn with_any_storage(test: impl Fn(World)) {
-    test(World::with_range());
-    test(World::with_range().diskless());
-}
-
 #[test]
-fn diskless_nodes_wait_unless_few_listed_hosts_are_down() {
-    for (running, down, waits) in [
-        (&NEW[..1], &OLD[..1], false),
-        (&NEW[..1], &OLD[..2], true),
-        (&NEW[..2], &OLD[..1], false),
-        (&NEW[..2], &OLD[..2], true),
-        (&NEW[..3], &OLD[..2], false),
-        (&NEW[..3], &OLD[..], true),
-        // The nodes of another application do not outvote this one's, and only a majority counts.
-        (&["app@new1", "api@a", "api@b"][..], &OLD[..2], true),
-        (&NEW[..2], &["api@a", "api@b"][..], false),
-        (&NEW[..1], &["api@a", "api@b"][..], true),
-        (&NEW[..3], &["api@a", "api@b", "api@c", "api@d"][..], true),
-        // Discovery has guessed these names.
-        (&["api@a", "api@b"][..], &["x@a", "x@b", "y@a"][..], false),
-    ] {
-        let mut world = World::with_range().diskless();
-        add(&mut world, running.len(), running, down);
-        world.run(100_000);
-        let context = format!("{running:?} beside {down:?}");
-        assert_eq!(world.has_group(running[0]), !waits, "{context}");
-        assert!(world.serves(running[0]), "{context}");
+fn diskless_nodes_await_no_node_that_is_down_or_booting() {
+    for (running, down) in [(1, 1), (1, 2), (2, 1), (2, 2), (3, 3)] {
+        for (has_vms, are_seeds) in [(false, false), (false, true), (true, false), (true, true)] {
+            let (running, down) = (&NEW[..running], &OLD[..down]);
+            let mut world = World::with_range().diskless();
+            for node in down.iter().filter(|_| has_vms) {
+                world.add(node, None);
+            }
+            match are_seeds {
+                true => {
+                    (running.iter()).for_each(|it| world.start(it, 1, &[running, down].concat()))
+                }
+                false => add(&mut world, running.len(), running, down),
+            }
+            let context = format!("{running:?}, {down:?}, VMs: {has_vms}, seeds: {are_seeds}");
+            assert!(world.await_ready(running) < 2_000, "{context}");
+            for node in running {
+                assert_eq!(world.node(node).diagnostics, [], "{context}");
+            }
+        }
     }
 }
 
 #[test]
 fn rollback_takes_one_minute_and_ends_with_the_bootstrap() {
-    with_any_storage(roll_back);
-}
-
-fn roll_back(mut world: World) {
+    let mut world = World::with_range();
     for count in 1..=3 {
         let new = NEW[count - 1];
         add(&mut world, 1, &NEW[..count], &OLD[count - 1..]);
@@ -92,9 +81,17 @@ fn nodes_that_have_waited_together_bootstrap_one_group() {
         (&OLD[..], 100_000),
         (&OLD[..1], 100_000),
     ] {
-        with_any_storage(|mut world| {
+        for is_diskless in [false, true] {
+            let mut world = World::with_range();
+            world.is_diskless = is_diskless;
+            // Nodes without disks await only those that they cannot reach.
+            for node in down.iter().filter(|_| is_diskless) {
+                world.add(node, None);
+                world.isolate(node);
+            }
             add(&mut world, 3, &NEW[..3], down);
             world.run(millis);
+            assert!(!world.has_group(NEW[0]));
             add(&mut world, 0, &NEW[..3], &[]);
             world.await_ready(&NEW[..3]);
             for node in &NEW[..3] {
@@ -102,13 +99,13 @@ fn nodes_that_have_waited_together_bootstrap_one_group() {
                 let has_yielded = |it: &Diagnostic| matches!(it, Diagnostic::GroupYielded { .. });
                 assert!(!logged.iter().any(has_yielded), "{down:?}, {millis} ms");
             }
-        });
+        }
     }
 }
 
 #[test]
 fn added_nodes_do_not_outvote_an_outage_that_has_lasted() {
-    let mut world = World::with_range().diskless();
+    let mut world = World::with_range();
     add(&mut world, 1, &NEW[..1], &OLD);
     world.run(61_000);
     add(&mut world, 3, &NEW, &OLD);
@@ -119,27 +116,17 @@ fn added_nodes_do_not_outvote_an_outage_that_has_lasted() {
 #[test]
 fn vm_that_hangs_in_its_boot_is_down_unless_it_lacks_tiebeam() {
     for has_code in [true, false] {
-        with_any_storage(|mut world| {
-            OLD.iter().for_each(|node| world.add(node, None));
-            add(&mut world, 1, &NEW[..1], &OLD);
-            world.run(2_000);
-            for node in OLD.iter().filter(|_| !has_code) {
-                world.contact(NEW[0], Contact::WithoutTiebeam(name(node)));
-            }
-            world.run(70_000);
-            assert_eq!(world.has_group(NEW[0]), !has_code);
-            assert!(world.serves(NEW[0]));
-        });
+        let mut world = World::with_range();
+        OLD.iter().for_each(|node| world.add(node, None));
+        add(&mut world, 1, &NEW[..1], &OLD);
+        world.run(2_000);
+        for node in OLD.iter().filter(|_| !has_code) {
+            world.contact(NEW[0], Contact::WithoutTiebeam(name(node)));
+        }
+        world.run(70_000);
+        assert_eq!(world.has_group(NEW[0]), !has_code);
+        assert!(world.serves(NEW[0]));
     }
-}
-
-#[test]
-fn slow_first_start_without_disks_needs_only_most_nodes() {
-    let mut world = World::with_range().diskless();
-    add(&mut world, 1, &NEW[..1], &NEW[1..3]);
-    world.run(100_000);
-    add(&mut world, 1, &NEW[..2], &NEW[2..3]);
-    world.run_until(62_000, |world| world.is_ready(NEW[0]));
 }
 
 #[test]
@@ -171,18 +158,12 @@ fn node_that_was_seen_with_data_on_its_disk_is_awaited() {
 }
 
 #[test]
-fn bootstrap_timeout_or_a_static_list_without_disks_limits_the_wait() {
-    for (is_static, timeout, seconds) in [(true, None, 60), (false, Some(90), 90)] {
-        let mut world = World::with_range();
-        world.is_diskless = is_static;
-        world.policy.bootstrap_timeout = timeout.map(Duration::from_secs);
-        add(&mut world, 1, &NEW[..1], &OLD);
-        if is_static {
-            world.contact(NEW[0], Contact::Static(OLD.map(name).into()));
-        }
-        let elapsed = world.run_until(100_000, |world| world.is_ready(NEW[0]));
-        assert_eq!(elapsed / 1_000, seconds);
-    }
+fn bootstrap_timeout_limits_the_wait() {
+    let mut world = World::with_range();
+    world.policy.bootstrap_timeout = Some(Duration::from_secs(90));
+    add(&mut world, 1, &NEW[..1], &OLD);
+    let elapsed = world.run_until(100_000, |world| world.is_ready(NEW[0]));
+    assert_eq!(elapsed / 1_000, 90);
 }
 
 #[test]

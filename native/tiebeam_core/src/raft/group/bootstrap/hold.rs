@@ -55,13 +55,11 @@ pub(crate) enum Evidence {
 /// How long each wait for other nodes lasts.
 #[derive(Debug, Clone)]
 pub(crate) struct Patience {
-    /// Whether this node may vote and has a data directory, so that every listed node may hold the data.
-    pub(crate) has_disks: bool,
     /// The wait for a node that discovery lists.
     pub(crate) listed: Duration,
     /// The wait for a seed node, and for discovery itself.
     pub(crate) configured: Duration,
-    /// The wait for a node that does not run Tiebeam yet. `None` if this wait does not apply.
+    /// The wait for a node that does not run Tiebeam yet. `None` without disks.
     pub(crate) boot: Option<Duration>,
     /// The wait for such a node if it is listed, and may hold the data. `None` if this wait does
     /// not apply.
@@ -91,7 +89,6 @@ impl Patience {
 impl Default for Patience {
     fn default() -> Self {
         Self {
-            has_disks: false,
             listed: Self::TIMEOUT,
             configured: Self::TIMEOUT,
             boot: None,
@@ -171,13 +168,12 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
     } else {
         Evidence::None
     };
-    let awaits_boot = is_cautious && !has_mutation(Mutation::BootstrapsBesideBooting);
+    let awaits_boot = has_disks && is_cautious && !has_mutation(Mutation::BootstrapsBesideBooting);
     let is_patient =
-        awaits_boot && timeout > BOOT_TIMEOUT && !has_mutation(Mutation::BootstrapsInOutage);
+        is_cautious && timeout > BOOT_TIMEOUT && !has_mutation(Mutation::BootstrapsInOutage);
     let down_timeout = timeout.min(cx.policy.down_node_timeout.unwrap_or(Duration::MAX));
     let awaits_other_cluster = has_disks && !has_mutation(Mutation::BootstrapsBesideOtherCluster);
     Patience {
-        has_disks,
         listed: match has_mutation(Mutation::BootstrapsUnasked) {
             true => Patience::TIMEOUT,
             false => timeout,
@@ -191,7 +187,7 @@ pub(crate) fn patience(cx: &Context, state: &State) -> Patience {
             _ => timeout,
         },
         boot: awaits_boot.then(|| down_timeout.min(BOOT_TIMEOUT)),
-        outage: (is_patient && down_timeout > BOOT_TIMEOUT).then_some(down_timeout),
+        outage: (awaits_boot && is_patient && down_timeout > BOOT_TIMEOUT).then_some(down_timeout),
         reset: (!cx.policy.declines_vote)
             .then(|| cx.policy.bootstrap_timeout.unwrap_or(Duration::MAX)),
         other_cluster: awaits_other_cluster.then_some(timeout),
