@@ -203,6 +203,40 @@ fn diskless_voter_is_refused_beside_a_disk() {
 }
 
 #[test]
+fn diskless_voter_restarts_beside_a_learner_with_a_disk() {
+    let named = Voters::Named(NEW.map(name).into());
+    for (voters, declines_vote) in [(Voters::Expect(3), true), (named, false)] {
+        let mut world = World::default();
+        world.policy.declines_vote = declines_vote;
+        start(&mut world, OLD, &voters, Source::Seeds);
+        (world.policy.declines_vote, world.is_diskless) = (false, true);
+        for node in NEW {
+            start(&mut world, node, &voters, Source::Seeds);
+        }
+        world.await_ready(&ALL);
+
+        world.kill(NEW[0]);
+        start(&mut world, NEW[0], &voters, Source::Seeds);
+        world.await_ready(&ALL);
+        for node in NEW {
+            let is_warned = |it: &Diagnostic| matches!(it, Diagnostic::DisklessVoter(_));
+            assert!(!has_logged(&mut world, node, is_warned), "{voters:?}");
+        }
+    }
+}
+
+#[test]
+fn diskless_voter_is_refused_beside_an_initial_voter_that_it_does_not_name() {
+    let mut world = World::default();
+    world.start_with(OLD, Some(Voters::Named([name(OLD)].into())), &[]);
+    world.await_ready(&[OLD]);
+    world.is_diskless = true;
+    world.start_with(NEW[0], Some(Voters::Named([name(NEW[0])].into())), &[OLD]);
+    world.run(5_000);
+    assert!(world.reason(NEW[0]).contains("`voter: false`"));
+}
+
+#[test]
 fn listed_members_without_raft_are_a_current_listing() {
     for mut world in [World::default(), World::with_range()] {
         let policy = core::mem::take(&mut world.policy);

@@ -1,14 +1,17 @@
-//! Refuses a voter without a disk that starts beside a node with one.
+//! Refuses a voter without a disk that starts beside a node that has one, and may vote.
 //!
 //! Such a voter cannot remember that the disks exist. After a power cut it would start first, and
 //! bootstrap an empty Raft group. One that is already running stays, so that a cluster can get its
 //! disks in a rolling deploy.
 
 use crate::diagnostic::Diagnostic;
+use crate::identity::NodeName;
 use crate::raft::group::Group;
 use crate::raft::group::api::report::Stopped;
 use crate::raft::group::protocol::message::{LEAVING, Reply};
+use crate::raft::group::protocol::peers::Peer;
 use crate::raft::group::state::State;
+use crate::raft::group::state::context::Context;
 
 impl Group {
     /// Stops this node if it is such a voter, or warns once if it may stay.
@@ -18,7 +21,7 @@ impl Group {
         }
         let cx = &mut self.cx;
         let mut peers = cx.peers.announcements();
-        let on_disk = peers.find(|(_, peer)| peer.details().is_some_and(|it| it.durable));
+        let on_disk = peers.find(|(node, peer)| may_vote_from_disk(cx, node, peer));
         let Some(on_disk) = on_disk.map(|(node, _)| node.clone()) else {
             return;
         };
@@ -40,4 +43,11 @@ impl Group {
             cx.log(Diagnostic::DisklessVoter(on_disk));
         }
     }
+}
+
+fn may_vote_from_disk(cx: &Context, node: &NodeName, peer: &Peer) -> bool {
+    // This node's list may already name the successors of the initial voters.
+    let is_initial = (peer.record()).is_some_and(|it| it.configuration.member_on(node).is_some());
+    let is_eligible = cx.named_voters().is_empty() || cx.is_named(node) || is_initial;
+    is_eligible && (peer.details()).is_some_and(|it| it.durable && !it.declines_vote)
 }
