@@ -52,8 +52,9 @@ defmodule ServiceGuideTest do
   end
 
   test "a generated crate has overflow checks", context do
-    assert File.read!(Path.join(context.project, "native/billing/Cargo.toml")) =~
-             ~r/^\[profile\.release\][^\[]*^overflow-checks = true/m
+    manifest = File.read!(Path.join(context.project, "native/billing/Cargo.toml"))
+    assert manifest =~ ~r/^\[profile\.release\][^\[]*^overflow-checks = true/m
+    refute manifest =~ "overflow-checks = false"
   end
 
   test "the calls return what the guide shows", context do

@@ -29,7 +29,9 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   - `:path` - the directory of the crate. Default: `"native/<name>"`.
   - `:profile` - the Cargo profile. Default: `"release"` if `Mix.env/0` is `:prod`, as it is by
     default for a dependency, else `"dev"`.
-  - `:cargo_args` - further arguments for `cargo build`. Default: `[]`.
+  - `:cargo_args` - further arguments for `cargo build`. Only these can turn off the
+    [overflow checks](services.md#release) of all dependencies:
+    `["--config", ~S(profile.release.package."*".overflow-checks=false)]`. Default: `[]`.
   - `:prebuilt` - the `:url` and the `:targets` of a library's
     [prebuilt executables](services.md#ship-a-library). Default: none.
 

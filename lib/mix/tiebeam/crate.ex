@@ -2,19 +2,11 @@ defmodule Mix.Tiebeam.Crate do
   @moduledoc false
   # Describes a service's crate to Cargo, and interprets the messages of its build.
 
-  alias Mix.Tiebeam.{Build, BuildDirectory, Cargo, Diagnostics, OwnCrates, Project}
+  alias Mix.Tiebeam.{Build, BuildDirectory, Cargo, Diagnostics, Project}
   alias Tiebeam.Discovery.JSON
 
-  @typedoc """
-  `:build` has the intermediate files, and is usually `:target`. See `BuildDirectory`.
-  `:own_packages` are the user's own crates in the service. See `OwnCrates`.
-  """
-  @type workspace :: %{
-          root: Path.t(),
-          target: Path.t(),
-          build: BuildDirectory.t(),
-          own_packages: [String.t()]
-        }
+  @typedoc "`:build` has the intermediate files, and is usually `:target`. See `BuildDirectory`."
+  @type workspace :: %{root: Path.t(), target: Path.t(), build: BuildDirectory.t()}
 
   @doc """
   Returns the crate's workspace root and output directories. Unless the user has configured the
@@ -40,8 +32,7 @@ defmodule Mix.Tiebeam.Crate do
           else: metadata["build_directory"]
 
       build = BuildDirectory.choose(Path.expand(build), metadata)
-      own = OwnCrates.names(metadata, "#{service.name}", command(service))
-      {:ok, %{root: root, target: target, build: build, own_packages: own}}
+      {:ok, %{root: root, target: target, build: build}}
     else
       {:unavailable, reason} ->
         {:unavailable, reason}
@@ -79,7 +70,7 @@ defmodule Mix.Tiebeam.Crate do
 
     arguments =
       ~w(--bin #{service.name} --message-format json-diagnostic-rendered-ansi) ++
-        overflow_checks(service, workspace) ++ service.cargo_args ++ build_dir
+        overflow_checks(service) ++ service.cargo_args ++ build_dir
 
     job =
       Map.merge(command, %{
@@ -133,11 +124,11 @@ defmodule Mix.Tiebeam.Crate do
     %{subject: "#{service.name}", directory: service.path, env: [], flags: flags}
   end
 
-  # A release build would return a wrapped integer where tests see a panic. Public crates keep the
-  # settings that their authors have tested and measured.
-  defp overflow_checks(service, workspace) do
-    Enum.flat_map(workspace.own_packages, fn package ->
-      ["--config", ~s(profile.#{service.profile}.package."#{package}".overflow-checks=true)]
+  # A release build would return a wrapped integer where tests see a panic. A manifest's table for
+  # all dependencies would take precedence over the profile. A table for one package still does.
+  defp overflow_checks(service) do
+    Enum.flat_map(["", ~s(.package."*")], fn table ->
+      ["--config", "profile.#{service.profile}#{table}.overflow-checks=true"]
     end)
   end
 
