@@ -52,13 +52,21 @@ defmodule Tiebeam.Inbox do
            {sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer}, term}
 
   @doc """
-  Calls `handle` with the message and the state, and returns its result, usually the new state.
-  For a duplicate, returns the state unchanged.
+  Calls `handle` with the message and the state, and returns the new state, or a failure. For a
+  duplicate, returns the state unchanged, so **a success must have the form of `state`.** To return
+  the result from `c:GenServer.handle_call/3` as it is, pass the whole reply as the state:
+
+      def handle_call({:"$tiebeam_delivery", _id, _message} = delivery, _from, sent) do
+        Tiebeam.Inbox.handle(MyApp.Cluster, delivery, {:reply, :ok, sent}, fn
+          address, {:reply, :ok, sent} when is_binary(address) -> {:reply, :ok, [address | sent]}
+          _other, {:reply, :ok, sent} -> {:reply, {:reject, :no_address}, sent}
+        end)
+      end
 
   Only a success is recorded, so a message that failed is handled again even if the reply to its
   sender is lost. `handle` reports a failure by raising, or by returning the reply for it, such as
-  `{:error, reason}` or `{:reject, reason}`. That reply may also come with a state, as
-  `{reply, state}` or `{:reply, reply, state}`.
+  `{:error, reason}` or `{:reject, reason}`. That reply may also take the place of `:ok` in a state
+  such as `{:ok, sent}` or `{:reply, :ok, sent}`.
   """
   @spec handle(Tiebeam.name(), delivery, state, (message :: term, state -> result)) ::
           state | result

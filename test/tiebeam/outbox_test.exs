@@ -184,6 +184,15 @@ defmodule Tiebeam.OutboxTest do
     assert handle.(:again) == :duplicate
   end
 
+  test "an inbox returns each documented form of a state for a duplicate" do
+    for wrap <- [& &1, &{:ok, &1}, &{:reply, :ok, &1}] do
+      delivery = {:"$tiebeam_delivery", {:crypto.strong_rand_bytes(16), 1, 0}, :tea}
+      handle = &Inbox.handle(@cluster, delivery, wrap.(&1), fn :tea, _state -> wrap.(&1 + 1) end)
+      assert handle.(0) == wrap.(1)
+      assert handle.(1) == wrap.(1)
+    end
+  end
+
   # The receiver reads its mailbox only at the end, when it has a copy from each of three outboxes.
   @tag :extended
   test "stopping outboxes pass their messages on, in order and without duplicates" do
