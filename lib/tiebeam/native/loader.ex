@@ -37,9 +37,10 @@ defmodule Tiebeam.Native.Loader do
   defp missing(cause) do
     :persistent_term.put(
       @failure,
-      "failed to find Tiebeam's NIF, which clusters and collected handles need (#{cause}). If " <>
-        "the project was compiled without it, set `tiebeam_nif: true` in project/0 of mix.exs, " <>
-        "and #{@rebuild}. In a script, list :tiebeam in Mix.install/2"
+      "failed to find Tiebeam's NIF, which clusters and collected handles need (#{cause}). An " <>
+        "escript cannot load a NIF, so build a release instead. In a script, list :tiebeam in " <>
+        "Mix.install/2. Otherwise set `tiebeam_nif: true` in project/0 of mix.exs, " <>
+        "#{@rebuild}, and then build any release again"
     )
 
     :error
