@@ -61,7 +61,6 @@ defmodule Tiebeam.Services do
   alias Tiebeam.{Arguments, Group, Registry, Service, Table}
   alias Tiebeam.Registry.Name
   alias Tiebeam.Registry.Reads.Listing
-  alias Tiebeam.Registry.Writes.Request
   alias Tiebeam.Services.{Filter, Watches}
 
   # Shutdown timeout for a child that failed to register and specifies no `:shutdown`, in
@@ -98,13 +97,7 @@ defmodule Tiebeam.Services do
   @spec register(Tiebeam.name(), Registry.name(), keyword) :: :ok | {:error, Registry.error()}
   def register(cluster, name, options \\ []) do
     %{pid: pid, tags: tags, meta: meta, scope: scope} = registration!(options)
-    pid = pid || self()
-
-    # Not a claim: watchers would miss a service that exits before the server has seen it.
-    with :ok <- Request.check_alive(pid),
-         {:ok, request} <-
-           Request.new(:join, scope || :default, name, pid, %{tags: tags, meta: meta}),
-         do: Request.call(cluster, name, request)
+    Group.join(cluster, name, pid || self(), %{tags: tags, meta: meta}, scope: scope)
   end
 
   @doc """

@@ -28,6 +28,17 @@ defmodule Support.Names do
   @doc "Returns the processes of the names as this node sees them."
   def view(cluster, names), do: for(name <- names, do: Tiebeam.Registry.whereis(cluster, name))
 
+  @doc """
+  Joins groups, and calls the cluster server of `node` after each join. Returns the groups that it
+  did not know yet.
+  """
+  def overtaken_joins(cluster, node, count) do
+    for group <- 1..count,
+        :ok = Tiebeam.Group.join(cluster, group, self()),
+        GenServer.call({:tiebeam, node}, {:members, group}, 30_000) != [self()],
+        do: group
+  end
+
   @doc "A function for `:resolve`: keeps the process on the node whose name comes last."
   def last_node(_scope, _name, {one, _}, {other, _}), do: Enum.max_by([one, other], &node/1)
 

@@ -3,8 +3,8 @@ defmodule Tiebeam.Registry.Views do
   # The server's part of each `Tiebeam.Registry.View`: it indexes the keys by process, counts the
   # entries, and notifies listeners. Scopes without a view pay nothing for this.
 
-  alias Tiebeam.Table
-  alias Tiebeam.Registry.{Key, Scopes, View}
+  alias Tiebeam.{Group, Table}
+  alias Tiebeam.Registry.{Scopes, View}
   alias Tiebeam.Registry.View.{Index, Scan}
   alias Tiebeam.Server.Calls
 
@@ -136,10 +136,8 @@ defmodule Tiebeam.Registry.Views do
   end
 
   defp entries(view) do
-    spec = [{{{view.scope, :_, :_}, :_, :"$1"}, [{:is_atom, :"$1"}], [:"$_"]}]
-
-    for {{_scope, key, pid}, meta, _owner} <- :ets.select(Table.groups_of(view.cluster), spec),
-        do: {Key.to_name(key), pid, View.unpack(meta)}
+    for {key, pid, meta, _owner} <- Group.rows(view.cluster, view.scope, :any),
+        do: {key, pid, View.unpack(meta)}
   end
 
   defp watch(state, view),

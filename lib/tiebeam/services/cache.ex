@@ -153,11 +153,10 @@ defmodule Tiebeam.Services.Cache do
 
   defp current(cache, {_scope, group, pid} = key) do
     case :ets.lookup(cache.groups, key) do
-      [{_key, meta, owner}] when is_atom(owner) ->
+      [{_key, meta, owner}] ->
         Service.from_row(cache.cluster, {Key.to_name(group), pid, meta, owner})
 
-      # The change of a pending claim is still to come.
-      _none ->
+      [] ->
         nil
     end
   end

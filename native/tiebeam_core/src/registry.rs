@@ -30,7 +30,7 @@
 //! [`Ready::names`] updates the driver's table, which serves all reads. Operations are batched
 //! until the registry is woken. The driver ends each turn with a wake-up if [`Registry::deadline`]
 //! is due, so the commands of one turn share a message. A sustained stream shares fewer: see
-//! `pacer`. Replies do not wait for this flush.
+//! `pacer`. Only the reply to a join never precedes its operation.
 //!
 //! Names, pids and metadata are compared as bytes, so a term must have the same encoding on all
 //! nodes. Drivers use the external term format and validate names with [`name::check`].
@@ -168,6 +168,8 @@ pub struct Registry {
     flushed: u64,
     /// Approximate size of the unflushed operations.
     unflushed_bytes: usize,
+    /// Whether a join is among them.
+    has_unflushed_join: bool,
     pacer: Pacer,
     processes: Processes,
     /// Exited processes that still have entries.
@@ -241,6 +243,7 @@ impl Registry {
             log: Log::new(config.limits.log.min(MAX_LOG)),
             flushed: 0,
             unflushed_bytes: 0,
+            has_unflushed_join: false,
             pacer: Pacer::new(),
             processes: Processes::default(),
             exited: BTreeSet::new(),
@@ -360,6 +363,14 @@ impl Registry {
         self.sweep(ready);
         if self.flush_at() == Some(self.now) {
             self.pacer.sent(self.now, self.log.head() - self.flushed);
+            self.flush(ready);
+        }
+    }
+
+    /// Flushes the joins whose replies the driver is about to get. A new member often triggers a
+    /// broadcast on another node, which its membership must reach first.
+    pub(crate) fn flush_joins(&mut self, ready: &mut Ready) {
+        if self.has_unflushed_join {
             self.flush(ready);
         }
     }

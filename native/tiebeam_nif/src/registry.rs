@@ -195,13 +195,7 @@ pub(crate) fn change<'a>(
             pid,
             gone: reason,
         } => removal(atoms::unregistered(), key, pid, reason),
-        Change::Joined(entry) => {
-            let call = requested.call(entry);
-            match call.and_then(|call| requested.claimed(env, call)) {
-                Some(row) => Ok(Some((atoms::joined(), row).encode(env))),
-                None => row(atoms::joined(), entry),
-            }
-        }
+        Change::Joined(entry) => row(atoms::joined(), entry),
         Change::Rejoined(entry) => row(atoms::rejoined(), entry),
         Change::Left {
             key,

@@ -27,6 +27,20 @@ defmodule Tiebeam.Registry.ClaimTest do
     do:
       :ets.select_count(@cluster, [{{{:_, :_}, :_, :_, :"$1"}, [], [{:not, {:is_atom, :"$1"}}]}])
 
+  defp claims, do: :sys.get_state(Table.process(@cluster)).names.claims
+
+  # Stops like a caller between its insert and its message. Returns the message.
+  defp claim_halfway(name, pid, caller) do
+    eventually(fn -> elem(Registry.Writes.Claim.gate(@cluster), 2) end)
+    %{counter: counter} = claims()
+    :atomics.add(counter, 1, 1)
+    true = :ets.insert_new(@cluster, {{:default, name}, pid, nil, caller})
+    {:ok, bytes} = Registry.Name.encode(name)
+    [pid_bytes, meta] = Enum.map([pid, nil], &Tiebeam.Codec.encode/1)
+    command = {:claim, :default, bytes, pid_bytes, meta, :notify}
+    {:claim, counter, {{:default, name}, pid, nil, node()}, command}
+  end
+
   test "concurrent registrations have exactly one winner" do
     for round <- 1..100 do
       parent = self()
@@ -215,6 +229,48 @@ defmodule Tiebeam.Registry.ClaimTest do
     assert replies == %{:ok => 600, {:error, {:scope_full, 600}} => 1000}
     assert Registry.count(@cluster) == 600
     assert length(Registry.names(@cluster)) == 600
+  end
+
+  @tag options: [entries_per_scope: 600]
+  test "an acknowledged claim keeps its place in a nearly full table" do
+    pid = idle()
+    message = claim_halfway("first", pid, self())
+
+    callers =
+      for caller <- 1..16 do
+        Task.async(fn -> for n <- 1..100, do: Tiebeam.Group.join(@cluster, {caller, n}, pid) end)
+      end
+
+    # The others must not take the last place.
+    eventually(fn -> Registry.Writes.Claim.reserved?(claims()) end)
+    send(Table.process(@cluster), message)
+    replies = callers |> Task.await_many(60_000) |> Enum.concat() |> Enum.frequencies()
+    assert replies == %{:ok => 599, {:error, {:scope_full, 600}} => 1001}
+    assert Registry.unregister(@cluster, "first") == :ok
+  end
+
+  test "orphans are swept while other claims keep arriving" do
+    {pid, {dead, monitor}} = {idle(), spawn_monitor(fn -> :ok end)}
+    assert_receive {:DOWN, ^monitor, :process, ^dead, _reason}, 5_000
+
+    for name <- 1..2 do
+      claim_halfway(name, pid, dead)
+
+      eventually(fn ->
+        :ok = Registry.register(@cluster, make_ref(), pid)
+        Registry.whereis(@cluster, name) == nil
+      end)
+    end
+  end
+
+  test "a caller that stalls halfway, and is killed later, leaves no row" do
+    caller = spawn(Process, :sleep, [:infinity])
+    claim_halfway("stalled", idle(), caller)
+    eventually(fn -> claims().held == 1 end)
+    Registry.Writes.Claim.refresh(claims(), :sys.get_state(Table.process(@cluster)).core.cluster)
+    assert in_flight() == 1
+    Process.exit(caller, :kill)
+    eventually(fn -> claimed() == 0 and in_flight() == 0 end)
   end
 
   test "claims are rejected after a leave" do

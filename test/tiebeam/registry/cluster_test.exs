@@ -66,6 +66,11 @@ defmodule Tiebeam.Registry.ClusterTest do
     assert depart.(a, b, 5_000, leave) == {:left, {0, 0}}
   end
 
+  test "each membership of a burst reaches a peer before the joiner's next message" do
+    [a, b] = start(2)
+    assert Beam.on(a, Names, :overtaken_joins, [@cluster, b.node, 500]) == []
+  end
+
   test "a name is visible cluster-wide until its holder exits" do
     [a, b, c] = members = start(3)
     names = for n <- 1..200, do: {"name", n}

@@ -65,8 +65,7 @@ defmodule Tiebeam.Registry.LoadTest do
     :erlang.suspend_process(server)
     callers = burst(4_000, &Group.join(@cluster, &1, self()))
     eventually(fn -> Enum.all?(callers, &(Process.info(&1, :status) == {:status, :waiting})) end)
-    # Up to 512 claims come on top of the calls.
-    assert elem(Process.info(server, :message_queue_len), 1) < 1_500 + 512
+    assert elem(Process.info(server, :message_queue_len), 1) < 1_500
     :erlang.resume_process(server)
     await(callers)
   end

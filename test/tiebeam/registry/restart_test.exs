@@ -45,7 +45,6 @@ defmodule Tiebeam.Registry.RestartTest do
     for n <- 1..2_000, do: :ok = Registry.register(@cluster, n, worker)
     {:ok, _owner} = GlobalRegistry.register(Topics, :topic, 1)
     server = Process.whereis(:tiebeam)
-    :ok = Group.join(@cluster, :group, worker, :old)
     :erlang.suspend_process(server)
     pending = Task.async(fn -> Group.join(@cluster, :group, worker) end)
     eventually(fn -> Process.info(pending.pid, :status) == {:status, :waiting} end)

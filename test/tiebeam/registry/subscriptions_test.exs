@@ -74,7 +74,7 @@ defmodule Tiebeam.Registry.SubscriptionsTest do
     assert received_events() === [default: 1.0, default: "room", default: "room:1"]
 
     :ok = Group.join(@cluster, "room:2", self())
-    assert_receive {:tiebeam, @cluster, {:joined, :default, "room:2", _pid, nil}}, 5_000
+    assert_received {:tiebeam, @cluster, {:joined, :default, "room:2", _pid, nil}}
     :ok = Registry.unsubscribe(@cluster)
     assert received_events() == []
   end

@@ -91,8 +91,6 @@ defmodule Tiebeam.Server.ScaleTest do
     start_supervised!({DynamicSupervisor, cluster: @cluster, name: "s", settle: 0})
     {:ok, child} = DynamicSupervisor.start_child({@cluster, "s"}, Counter.spec(1), 30_000)
     :ok = Group.join(@cluster, "group", child)
-    # Only a first join bypasses the queue.
-    :ok = Group.join(@cluster, "joined", self())
     %{node: node} = Beam.start_peer(Net.name("p"))
     {:ok, remote} = :erpc.call(node, GenServer, :start, [Counter, {1, 0}])
     timeout = [timeout: 30_000]

@@ -37,14 +37,10 @@ defmodule Tiebeam.Registry.Events.UnsentEvents do
     do: not match?({^pid, _meta}, holder(cluster, scope, name))
 
   defp shown?(cluster, {:left, scope, group, pid, _reason}),
-    do:
-      not match?(
-        [{_key, _meta, owner}] when is_atom(owner),
-        membership(cluster, scope, group, pid)
-      )
+    do: membership(cluster, scope, group, pid) == []
 
   defp shown?(cluster, {change, scope, group, pid, meta}) when change in [:joined, :rejoined],
-    do: match?([{_key, ^meta, owner}] when is_atom(owner), membership(cluster, scope, group, pid))
+    do: match?([{_key, ^meta, _owner}], membership(cluster, scope, group, pid))
 
   defp shown?(cluster, event),
     do: holder(cluster, elem(event, 1), elem(event, 2)) === {elem(event, 3), elem(event, 4)}

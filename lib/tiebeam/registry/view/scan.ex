@@ -51,7 +51,5 @@ defmodule Tiebeam.Registry.View.Scan do
 
   # The owner of a pending claim is not an atom. Its events are still to come.
   defp entry({{_scope, key}, pid, value, owner}), do: if(is_atom(owner), do: {key, pid, [value]})
-
-  defp entry({{_scope, key, pid}, meta, owner}),
-    do: if(is_atom(owner), do: {Key.to_name(key), pid, View.unpack(meta)})
+  defp entry({{_scope, key, pid}, meta, _owner}), do: {Key.to_name(key), pid, View.unpack(meta)}
 end

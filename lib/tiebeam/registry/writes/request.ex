@@ -6,7 +6,7 @@ defmodule Tiebeam.Registry.Writes.Request do
   require Record
 
   alias Tiebeam.{Codec, Native, Registry, Table}
-  alias Tiebeam.Registry.{Key, Name, Scopes}
+  alias Tiebeam.Registry.{Name, Scopes}
   alias Tiebeam.Registry.Writes.Backpressure
 
   Record.defrecord(:request, :registry, [:command, :pid, :policy, :entry])
@@ -20,18 +20,17 @@ defmodule Tiebeam.Registry.Writes.Request do
             command: tuple,
             pid: pid | nil,
             policy: conflict_policy | nil,
-            entry: entry
+            entry: entry | nil
           )
 
   @typedoc """
-  What a request does to the tables: the row to register, the key to unregister, the key to update
-  and its expected metadata, or the key of a membership. Each begins with the key.
+  What a request does to a name: the row to register, the key to unregister, or the key to
+  update and its expected metadata. Each begins with the key.
   """
   @type entry ::
           Native.row()
           | {Scopes.key()}
           | {Scopes.key(), {:ok, Registry.metadata()} | :any}
-          | {{Registry.scope(), group :: term, pid}}
 
   @type conflict_policy ::
           {Registry.scope(), Registry.name(), Registry.on_conflict(), Registry.resolve(),
@@ -67,20 +66,15 @@ defmodule Tiebeam.Registry.Writes.Request do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(group),
          {:ok, meta} <- Name.encode_meta(meta) do
-      entry = membership(scope, group, pid)
-      {:ok, request(command: {:join, scope, bytes, pid, meta}, pid: pid, entry: entry)}
+      {:ok, request(command: {:join, scope, bytes, pid, meta}, pid: pid)}
     end
   end
 
   def new(:leave, scope, group, pid, _meta, _options) do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(group),
-         do:
-           {:ok,
-            request(command: {:leave, scope, bytes, pid}, entry: membership(scope, group, pid))}
+         do: {:ok, request(command: {:leave, scope, bytes, pid})}
   end
-
-  defp membership(scope, group, pid), do: {{scope, Key.from_name(Name.normalize(group)), pid}}
 
   @doc """
   Returns the core command for a request. The server encodes the pid, because distribution may

@@ -60,10 +60,6 @@ defmodule Tiebeam.Registry.Writes.Unwatched do
     Enum.drop_while(changes, &write_member(&1, scope, groups, notifier))
   end
 
-  defp write_member({:joined, {{scope, key, _pid}, _meta, _node} = row}, scope, groups, notifier),
-    do:
-      not Notifier.group_watched?(notifier, scope, Key.to_name(key)) and :ets.insert(groups, row)
-
   defp write_member({:joined, {{scope, group}, pid, meta, node}}, scope, groups, notifier)
        when not is_internal(group) do
     not Notifier.group_watched?(notifier, scope, group) and

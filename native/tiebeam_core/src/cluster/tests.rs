@@ -169,6 +169,34 @@ fn purge_is_pending_from_the_notice_to_the_last_batch() {
 }
 
 #[test]
+fn every_join_of_a_burst_is_sent_with_its_reply() {
+    let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));
+    connect(&mut a, &mut b);
+    for number in 0..200_u8 {
+        // A stream of names exhausts the pacer.
+        a.handle(Instant::from_millis(6), register(&format!("{number}"), "p"));
+        let command = Command::Registry(registry::Command::Join {
+            scope: "default".into(),
+            group: [number].into(),
+            pid: b"p"[..].into(),
+            meta: b""[..].into(),
+        });
+        let call = CallId(2);
+        a.handle(Instant::from_millis(6), Event::Asked { call, command });
+        if number < 100 {
+            a.handle(Instant::from_millis(6), Event::Woke);
+        }
+        let ready = a.ready();
+        assert_eq!(ready.answers.len(), 2);
+        for (_, bytes) in ready.messages {
+            let from = name("a@h");
+            b.handle(Instant::from_millis(6), Event::Received { from, bytes });
+        }
+        assert_eq!(b.view().entries().count(), 2 * (usize::from(number) + 1));
+    }
+}
+
+#[test]
 fn name_replicates_and_leaves_with_its_node() {
     let (mut a, mut b) = (cluster("a@h", Kind::Rust), cluster("b@h", Kind::Beam));
     let local = step(&mut a, 1, register("before", "p1"));

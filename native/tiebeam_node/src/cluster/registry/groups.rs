@@ -103,7 +103,8 @@ impl Groups {
     }
 
     /// Adds a local process to a group until it exits. If it is already a member, this resets its
-    /// metadata to `nil`.
+    /// metadata to `nil`. As with `pg`, the membership has been sent to the connected members when
+    /// this returns, ahead of the caller's next message.
     ///
     /// # Cancel safety
     /// Once the request is enqueued, the process joins even if the future is dropped.
