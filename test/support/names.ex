@@ -14,6 +14,19 @@ defmodule Support.Names do
     end
   end
 
+  @doc "Starts a subscriber to all events, whose messages `events/0` returns too."
+  def subscribe(cluster) do
+    {recorder, caller} = {recorder(), self()}
+
+    subscriber =
+      spawn(fn ->
+        send(caller, {self(), Tiebeam.Registry.subscribe(cluster)})
+        hold(recorder)
+      end)
+
+    receive do: ({^subscriber, :ok} -> subscriber)
+  end
+
   @doc "Returns the messages of the processes, as `{pid, event}`, in order."
   def events do
     send(recorder(), {:events, self()})

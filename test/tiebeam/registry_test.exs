@@ -96,6 +96,18 @@ defmodule Tiebeam.RegistryTest do
       assert Registry.count(@cluster) == 0
     end
 
+    test "strong names and :via names refuse :replace" do
+      for function <- [:register, :register_async, :register_with_retry] do
+        assert_raise ArgumentError, ~r/:replace is not available in the :strong scope/, fn ->
+          apply(Registry, function, [@cluster, "n", self(), nil, [scope: :strong, replace: true]])
+        end
+      end
+
+      assert_raise ArgumentError, ~r/unknown option :replace/, fn ->
+        Registry.register_name({@cluster, :default, "n", nil, [replace: true]}, self())
+      end
+    end
+
     for {scope, options, updaters} <- [{:default, [], 20}, {:strong, [expect: 1], 2}] do
       @tag options: options
       test "concurrent updates in scope #{scope} are atomic" do

@@ -23,6 +23,7 @@ pub fn register(count: u32) {
             on_conflict: OnConflict::Notify,
             resolve: false,
             claimed: false,
+            replace: registry::Replace::No,
         };
         cores.request(0, Command::Registry(command));
         cores.pass(Duration::from_millis(1));

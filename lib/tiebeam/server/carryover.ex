@@ -124,7 +124,7 @@ defmodule Tiebeam.Server.Carryover do
         carried?(views, :unique, scope, Key.to_name(key))
 
       key ->
-        elem(key, 0) in ~w(guest subscriber leader_subscriber key_watcher held_event unsent_event scope)a
+        elem(key, 0) in ~w(guest subscriber leader_subscriber key_watcher held_event unsent_event scope stamp)a
     end
   end
 

@@ -21,6 +21,8 @@
 //!   (`resolver`), after both processes are known to be alive (`rivals`). The loser may wait for
 //!   the name (`standby`). Registrations are ordered by hybrid logical clocks: each node's wall
 //!   clock, plus Lamport's rule that a registration is newer than any that its node has seen.
+//! - `replacement`: registrations that take a name from its holder. `successor` keeps the name's
+//!   row meanwhile.
 //! - `table`: the visible rows, derived from the items of all nodes. `purge` removes those of a
 //!   departed node.
 //! - `items` and `registrations`: the entries by owner and by name, both stored in a `packed_map`.
@@ -40,6 +42,7 @@
 //! - A registered name is in the local table before the caller gets the reply.
 //! - A name has one row. During a netsplit, each side may have its own. After it heals, the older
 //!   registration wins everywhere, and the loser is notified once.
+//! - A replacing registration outranks all plain ones, and older replacing ones.
 //! - A process keeps its name against one that had exited before it registered.
 //! - A node's entries are removed from the table as soon as it is reported down. They reappear,
 //!   updated, once the node is back and its replica has caught up.
@@ -57,6 +60,7 @@ mod liveness;
 mod local;
 mod log;
 mod message;
+mod mutation;
 pub mod name;
 mod pacer;
 mod packed_map;
@@ -64,12 +68,14 @@ mod prefixes;
 mod processes;
 mod purge;
 mod registrations;
+mod replacement;
 mod replica;
 mod resolver;
 mod rivals;
 #[cfg(test)]
 mod simulation;
 mod standby;
+mod successor;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -101,9 +107,10 @@ use registrations::Registrations;
 use replica::{LOCAL, Replica, Slot, Visibility};
 use resolver::Dispute;
 use standby::Waiting;
+use successor::Vacated;
 
 pub use change::{Change, Departure, Gone, Loss};
-pub use command::{Answer, Command, Limits, MAX_QUESTIONS, MAX_SCOPES, Refusal};
+pub use command::{Answer, Command, Limits, MAX_QUESTIONS, MAX_SCOPES, Refusal, Replace};
 pub use entry::{Entry, OnConflict};
 pub use items::MAX_ENTRIES;
 pub use key::{Key, MAX_META_BYTES, MAX_NAME_BYTES, MAX_PID_BYTES, MAX_SCOPE_BYTES, What};
@@ -203,6 +210,11 @@ pub struct Registry {
 
     // Local and remote registrations, by name.
     names: Registrations,
+    vacated: BTreeMap<Key, Vacated>,
+    /// Whether this registry has seen a replacing registration. Until then, none is searched for.
+    has_replacements: bool,
+    #[cfg(test)]
+    mutation: Option<mutation::Mutation>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -215,6 +227,7 @@ enum Timer {
     Rivals(Slot),
     Verdict(u64),
     Promote(Key),
+    Successor(Key),
 }
 
 impl Registry {
@@ -265,6 +278,10 @@ impl Registry {
             purges: Purges::default(),
             shared: BTreeSet::new(),
             names: Registrations::default(),
+            vacated: BTreeMap::new(),
+            has_replacements: false,
+            #[cfg(test)]
+            mutation: None,
         }
     }
 
@@ -285,6 +302,12 @@ impl Registry {
         let time = self.wall_clock_origin + self.now.as_micros().min(message::MAX_NUMBER / 4);
         self.clock = time.max(self.clock + 1);
         self.clock
+    }
+
+    /// Makes later registrations newer than this timestamp. It can push the clock only to half of
+    /// its range, so that the other half remains for this node.
+    fn observe_stamp(&mut self, stamp: u64) {
+        self.clock = self.clock.max(stamp.min(message::MAX_NUMBER / 2));
     }
 
     /// Reports that a node with a registry is alive and reachable. A different creation retires the
@@ -390,6 +413,7 @@ impl Registry {
             Timer::Rivals(slot) => self.resend_rival_queries(slot, ready),
             Timer::Verdict(id) => self.verdict(id, Keep::Older, ready),
             Timer::Promote(key) => self.promote_now(&key, ready),
+            Timer::Successor(key) => self.remove_vacated(key, ready),
         }
     }
 
@@ -427,6 +451,7 @@ impl Registry {
         !lagging
             && !busy
             && self.deferred.is_empty()
+            && self.vacated.is_empty()
             && self.retired.is_empty()
             && self.purges.is_empty()
             && self.queries.is_empty()

@@ -7,7 +7,7 @@ use rustler::types::tuple::get_tuple;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Term};
 use tiebeam_core::registry::{
     Answer, Change, Command, Departure, Entry, Gone, Keep, Key, Loss, OnConflict, PurgeBatch,
-    Refusal, name,
+    Refusal, Replace, name,
 };
 
 use crate::atom;
@@ -18,7 +18,7 @@ mod atoms {
     rustler::atoms! {
         nil,
         // Commands.
-        register, claim, unregister, update, join, leave,
+        register, replace, claim, unregister, update, join, leave,
         exit, notify, standby,
         // Replies.
         done, taken, unknown, exited, refused, length, scope_full, scopes_full, full,
@@ -40,15 +40,17 @@ pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
     };
     let tag: Atom = tag.decode()?;
     Ok(Some(match *parts {
-        [scope, name, pid, meta, on_conflict, resolve] if tag == atoms::register() => {
+        [scope, name, pid, meta, on_conflict, rank] if tag == atoms::register() => {
+            let (resolve, replace) = self::rank(rank)?;
             Command::Register {
                 scope: atom::text(scope)?,
                 name: bytes(name)?,
                 pid: bytes(pid)?,
                 meta: self::meta(meta)?,
                 on_conflict: self::on_conflict(on_conflict.decode()?)?,
-                resolve: resolve.decode()?,
+                resolve,
                 claimed: false,
+                replace,
             }
         }
         [scope, name, pid, meta, on_conflict] if tag == atoms::claim() => Command::Register {
@@ -59,6 +61,7 @@ pub(crate) fn command(term: Term<'_>) -> NifResult<Option<Command>> {
             on_conflict: self::on_conflict(on_conflict.decode()?)?,
             resolve: false,
             claimed: true,
+            replace: Replace::No,
         },
         [scope, name, pid] if tag == atoms::unregister() => Command::Unregister {
             scope: atom::text(scope)?,
@@ -102,6 +105,17 @@ fn meta(term: Term<'_>) -> NifResult<Arc<[u8]>> {
     } else {
         bytes.as_slice().into()
     })
+}
+
+/// Reads `resolve? | :replace | {:replace, stamp}`.
+fn rank(term: Term<'_>) -> NifResult<(bool, Replace)> {
+    if atoms::replace() == term {
+        return Ok((false, Replace::Yes));
+    }
+    match term.decode::<(Atom, u64)>() {
+        Ok((tag, stamp)) if tag == atoms::replace() => Ok((false, Replace::Restore { stamp })),
+        _ => Ok((term.decode()?, Replace::No)),
+    }
 }
 
 fn on_conflict(atom: Atom) -> NifResult<OnConflict> {
@@ -160,13 +174,11 @@ pub(crate) fn change<'a>(
     change: &Change,
     requested: &Requested<'_>,
 ) -> NifResult<Option<Term<'a>>> {
-    let row = |tag: Atom, entry: &Entry| {
-        let row = match decoded_row(env, entry)? {
-            None => self::entry(env, entry)?,
-            row => row,
-        };
-        Ok(row.map(|row| (tag, row).encode(env)))
+    let encode_row = |entry: &Entry| match decoded_row(env, entry)? {
+        None => self::entry(env, entry),
+        row => Ok(row),
     };
+    let row = |tag: Atom, entry: &Entry| Ok(encode_row(entry)?.map(|row| (tag, row).encode(env)));
     let removal = |tag: Atom, key: &Key, pid: &Arc<[u8]>, removal: &Gone| {
         let reason = match removal {
             Gone::Unregistered => atoms::unregistered(),
@@ -187,7 +199,7 @@ pub(crate) fn change<'a>(
         },
         Change::Updated(entry) => row(atoms::updated(), entry),
         Change::Replaced { entry, was } => {
-            let entry = self::entry(env, entry)?;
+            let entry = encode_row(entry)?;
             Ok(entry.map(|entry| (atoms::replaced(), entry, binary(env, was)).encode(env)))
         }
         Change::Unregistered {
@@ -259,6 +271,7 @@ pub(crate) fn lost<'a>(env: Env<'a>, loss: &Loss) -> NifResult<Term<'a>> {
         binary(env, &loss.pid),
         winner,
         on_conflict,
+        loss.is_replaced,
     )
         .encode(env))
 }
@@ -346,7 +359,7 @@ fn is_name(key: &Key) -> bool {
 }
 
 /// A scope has at most 255 bytes, so it fits an atom.
-fn key<'a>(env: Env<'a>, key: &Key) -> NifResult<(Atom, Binary<'a>)> {
+pub(crate) fn key<'a>(env: Env<'a>, key: &Key) -> NifResult<(Atom, Binary<'a>)> {
     let scope = atom::from_str(env, key.scope())?;
     Ok((scope, binary(env, key.name())))
 }

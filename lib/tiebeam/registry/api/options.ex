@@ -7,6 +7,7 @@ defmodule Tiebeam.Registry.API.Options do
   @types [
     on_conflict: :on_conflict,
     resolve: :function,
+    replace: :boolean,
     pid: :pid,
     hide_suspect: :boolean,
     limit: :limit,

@@ -16,19 +16,24 @@ defmodule Tiebeam.Registry.Conflicts.Loser do
   # Supervisors have no timeout.
   @shutdown_timeout 5_000
 
-  @doc "Asynchronously stops a process whose name now has another holder, or none."
-  @spec stop(Tiebeam.name(), pid, Tiebeam.Registry.name(), winner :: pid | nil) :: :ok
-  def stop(cluster, pid, name, winner) do
-    spawn(__MODULE__, :run, [cluster, pid, name, winner])
+  @doc """
+  Asynchronously stops a process whose name now has another holder, or none. A replacement is
+  routine, so only a conflict is logged.
+  """
+  @spec stop(Tiebeam.name(), pid, Tiebeam.Registry.name(), winner :: pid | nil, boolean) :: :ok
+  def stop(cluster, pid, name, winner, replaced? \\ false) do
+    spawn(__MODULE__, :run, [cluster, pid, name, winner, replaced?])
     :ok
   end
 
   @doc false
-  def run(cluster, pid, name, winner) do
-    Logger.info(
-      "#{inspect(cluster)}: #{inspect(pid)} lost the name #{inspect(name)} in a conflict " <>
-        "and is being stopped; #{describe_winner(winner)}"
-    )
+  def run(cluster, pid, name, winner, replaced? \\ false) do
+    unless replaced? do
+      Logger.info(
+        "#{inspect(cluster)}: #{inspect(pid)} lost the name #{inspect(name)} in a conflict " <>
+          "and is being stopped; #{describe_winner(winner)}"
+      )
+    end
 
     # Supervisors treat this reason as a normal exit.
     stop(pid, {:shutdown, {:name_conflict, name, winner}})

@@ -46,7 +46,8 @@ defmodule Tiebeam.Registry.Writes.Request do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(name),
          {:ok, meta_bytes} <- Name.encode_meta(meta) do
-      command = {:register, scope, bytes, pid, meta_bytes, on_conflict, resolve != nil}
+      rank = if options[:replace], do: :replace, else: resolve != nil
+      command = {:register, scope, bytes, pid, meta_bytes, on_conflict, rank}
       name = Name.normalize(name)
       row = {{scope, name}, pid, meta, node()}
       policy = conflict_policy(row, on_conflict, resolve)
@@ -90,6 +91,11 @@ defmodule Tiebeam.Registry.Writes.Request do
   @spec put_pid(t, pid) :: t
   def put_pid(request(command: {:unregister, scope, name, _pid}) = request, pid),
     do: request(request, command: {:unregister, scope, name, pid})
+
+  @doc "Makes a registration repeat the replacing one that had this timestamp."
+  @spec put_stamp(t, pos_integer) :: t
+  def put_stamp(request(command: command) = request, stamp) when elem(command, 0) == :register,
+    do: request(request, command: put_elem(command, 6, {:replace, stamp}))
 
   # Returns the conflict policy that the server stores for a name, or `nil` for the default.
   # A standby has no row, so its policy includes its metadata.

@@ -48,6 +48,7 @@ fn register(name: &str, pid: &str) -> Event {
             on_conflict: OnConflict::Notify,
             resolve: false,
             claimed: false,
+            replace: registry::Replace::No,
         }),
     }
 }

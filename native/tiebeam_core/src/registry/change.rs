@@ -14,8 +14,8 @@ pub enum Change {
     Registered(Entry),
     /// A name's metadata or owner node changed, but not its process.
     Updated(Entry),
-    /// A name moved to another process: the previous holder lost a conflict, or exited while
-    /// another was waiting.
+    /// A name moved to another process: the previous holder was replaced, lost a conflict, or
+    /// exited while another was waiting.
     Replaced {
         /// The new row.
         entry: Entry,
@@ -67,7 +67,7 @@ pub enum Gone {
     Unregistered,
     /// The process exited.
     Exited,
-    /// The process lost the name to an older registration, or by a resolver's decision.
+    /// The process lost the name to another registration, or by a resolver's decision.
     Lost,
     /// This node missed the removal, so the reason is unknown.
     Missed,
@@ -95,4 +95,6 @@ pub struct Loss {
     pub kept: Option<Arc<[u8]>>,
     /// The process's conflict policy. With [`OnConflict::Standby`], it now waits for the name.
     pub on_conflict: OnConflict,
+    /// Whether a replacing registration took the name, which is routine, unlike a conflict.
+    pub is_replaced: bool,
 }

@@ -38,6 +38,8 @@ pub enum Command {
         /// or a limit is reached, nothing changes, and the driver notifies the process that it lost
         /// the name.
         claimed: bool,
+        /// Whether the registration takes the name from its holder.
+        replace: Replace,
     },
     /// Unregister a name, or cancel a standby process's wait for it.
     Unregister {
@@ -76,6 +78,22 @@ pub enum Command {
         group: Arc<[u8]>,
         /// The process.
         pid: Arc<[u8]>,
+    },
+}
+
+/// Whether a [`Command::Register`] takes the name from its holder. A replacing registration waits
+/// for no other node, and never runs a resolver.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Replace {
+    /// A plain registration, which fails for a taken name.
+    #[default]
+    No,
+    /// It outranks all registrations that this node has seen, and all plain ones.
+    Yes,
+    /// It repeats a replacing registration of this node's previous registry, with the same rank.
+    Restore {
+        /// The timestamp of that registration.
+        stamp: u64,
     },
 }
 
@@ -170,7 +188,8 @@ pub struct Limits {
     /// Maximum number of local entries per scope. Capped at [`MAX_ENTRIES`].
     pub entries_per_scope: usize,
     /// How long to wait for the holder's node to confirm a registration before replying `Taken`
-    /// anyway. Should be longer than a round trip, and shorter than the caller's timeout.
+    /// anyway, and for the winner of a conflict whose loser has withdrawn. Should be longer than a
+    /// round trip, and shorter than the caller's timeout.
     pub ask_timeout: Duration,
     /// Timeout for the conflict resolver, after which the older registration wins.
     pub resolve_timeout: Duration,

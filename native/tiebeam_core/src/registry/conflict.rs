@@ -5,6 +5,8 @@
 //! the newer ones wait for its owner's verdict. The verdict is replicated in its item: it lists the
 //! losing registrations, and records whether the item itself is a tombstone.
 //!
+//! Replacing registrations rank above all others, the newest first: see `replacement`.
+//!
 //! A local registration stays in the table until it is withdrawn.
 
 use alloc::sync::Arc;
@@ -15,6 +17,7 @@ use super::Registry;
 use super::change::{Change, Gone, Loss};
 use super::entry::{Claimant, Item, OnConflict};
 use super::key::Key;
+use super::mutation::Mutation;
 use super::registrations::{ContestedName, Row};
 use super::replica::{LOCAL, Replica, Slot};
 use super::rivals::Rival;
@@ -26,6 +29,7 @@ use crate::ready::{Ready, Task};
 enum ConflictOutcome {
     Withdraw {
         winner: Option<Arc<[u8]>>,
+        is_replaced: bool,
     },
     /// Ask this replica's owner whether its process is alive.
     Confirm(Slot),
@@ -46,8 +50,19 @@ pub(super) struct Claim<'a> {
 }
 
 impl Claim<'_> {
-    fn rank(&self) -> (u64, &NodeName, u32, &[u8]) {
-        (self.item.stamp, self.node, self.creation, &self.item.pid)
+    /// The lowest rank wins.
+    fn rank(&self, replaces: bool) -> (i128, &NodeName, u32, &[u8]) {
+        let stamp = i128::from(self.item.stamp);
+        let age = if replaces { -1 - stamp } else { stamp };
+        (age, self.node, self.creation, &self.item.pid)
+    }
+
+    pub(super) fn claimant(&self) -> Claimant {
+        Claimant {
+            node: self.node.clone(),
+            creation: self.creation,
+            stamp: self.item.stamp,
+        }
     }
 }
 
@@ -62,7 +77,8 @@ impl Registry {
         old: Option<&Item>,
         ready: &mut Ready,
     ) {
-        if item.is_tombstone() || !self.names.insert_single(key, slot) {
+        let may_be_replaced = old.is_none() && !self.hidden_replacements(key).is_empty();
+        if item.is_tombstone() || may_be_replaced || !self.names.insert_single(key, slot) {
             self.add_claimant(slot, key, item, old);
             return self.settle(key, Gone::Lost, ready);
         }
@@ -72,18 +88,19 @@ impl Registry {
         let Some(entry) = self.entry_of(slot, key, item) else {
             return;
         };
-        ready.names.push(match old {
-            None => Change::Registered(entry),
+        let change = match old {
+            None => return self.occupy(entry, ready),
             Some(old) if old.pid == entry.pid => Change::Updated(entry),
             Some(old) => Change::Replaced {
                 was: old.pid.clone(),
                 entry,
             },
-        });
+        };
+        ready.names.push(change);
     }
 
     /// Adds a replica to a contested name. `old` is that replica's previously visible item.
-    fn add_claimant(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
+    pub(super) fn add_claimant(&mut self, slot: Slot, key: &Key, item: &Item, old: Option<&Item>) {
         if let Some(name) = self.names.contested_mut(key) {
             if !name.slots.contains(&slot) {
                 name.slots.push(slot);
@@ -121,15 +138,12 @@ impl Registry {
     ) {
         if self.names.remove_single(key, slot) {
             if self.is_shown(slot) {
-                ready.names.push(Change::Unregistered {
-                    key: key.clone(),
-                    pid: item.pid,
-                    gone,
-                });
+                self.vacate(key, slot, item.pid, gone, ready);
             }
             self.promote(key);
         } else if self.names.contains(key) {
             self.names.withdraw(key, slot);
+            self.list_replaced(key, Some(&item), ready);
             self.settle(key, gone, ready);
         }
     }
@@ -241,9 +255,8 @@ impl Registry {
             .collect()
     }
 
-    /// Returns the registrations that are neither tombstones nor defeated by a verdict, oldest
-    /// first.
-    fn candidates(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
+    /// Returns the registrations that are neither tombstones nor defeated by a verdict, by rank.
+    pub(super) fn candidates(&self, key: &Key, slots: &[Slot]) -> Vec<Claim<'_>> {
         let claims = self.claims(key, slots);
         let has_lost = |claim: &Claim<'_>| {
             claims.iter().any(|other| {
@@ -257,7 +270,9 @@ impl Registry {
             .filter(|claim| !claim.item.is_tombstone() && !has_lost(claim))
             .cloned()
             .collect();
-        candidates.sort_unstable_by(|a, b| a.rank().cmp(&b.rank()));
+        let ranks_first = !self.is_mutated(Mutation::OlderBeatsReplacement);
+        let replaces = |claim: &Claim<'_>| claim.item.replaces && ranks_first;
+        candidates.sort_unstable_by(|a, b| a.rank(replaces(a)).cmp(&b.rank(replaces(b))));
         candidates
     }
 
@@ -285,10 +300,14 @@ impl Registry {
         confirmed: Option<Rival>,
         ready: &mut Ready,
     ) {
+        self.list_replaced(key, None, ready);
         let mut losses = Vec::new();
         while let Some(outcome) = self.resolve_conflict(key, confirmed) {
             match outcome {
-                ConflictOutcome::Withdraw { winner } => losses.extend(self.withdraw(key, winner)),
+                ConflictOutcome::Withdraw {
+                    winner,
+                    is_replaced,
+                } => losses.extend(self.withdraw(key, winner, is_replaced)),
                 ConflictOutcome::Confirm(slot) => {
                     self.query_rival(slot, key, ready);
                     break;
@@ -342,28 +361,40 @@ impl Registry {
         };
         let lose_to = |rival: &Claim<'_>| {
             let winner = Some(rival.item.pid.clone());
-            once_confirmed(rival, ConflictOutcome::Withdraw { winner })
+            let is_replaced = rival.item.replaces;
+            once_confirmed(
+                rival,
+                ConflictOutcome::Withdraw {
+                    winner,
+                    is_replaced,
+                },
+            )
         };
         let candidates = self.candidates(key, slots);
-        let oldest = candidates.first();
+        let first = candidates.first();
         if let Some(decider) = claims.iter().find(|claim| {
             claim
                 .item
                 .supersedes(&self.me, self.instance_id.creation, own.stamp)
         }) {
-            let winner = oldest.filter(|_| !decider.item.is_tombstone());
-            return Some(winner.map_or(ConflictOutcome::Withdraw { winner: None }, lose_to));
+            let is_replaced = decider.item.replaces;
+            let winner = first.filter(|_| is_replaced || !decider.item.is_tombstone());
+            // A later replacement is final, even if its process has exited since.
+            let is_final = is_replaced && own.stamp < decider.item.stamp;
+            return Some(match winner {
+                Some(winner) if !is_final => lose_to(winner),
+                _ => ConflictOutcome::Withdraw {
+                    winner: winner.map(|winner| winner.item.pid.clone()),
+                    is_replaced,
+                },
+            });
         }
-        let oldest = oldest?;
-        if oldest.slot != LOCAL {
-            return (!oldest.item.resolve).then(|| lose_to(oldest));
+        let first = first?;
+        if first.slot != LOCAL {
+            return (!first.item.resolve).then(|| lose_to(first));
         }
         let rival = candidates.get(1).filter(|_| own.resolve)?;
-        let competitor = Claimant {
-            node: rival.node.clone(),
-            creation: rival.creation,
-            stamp: rival.item.stamp,
-        };
+        let competitor = rival.claimant();
         match self.dispute(key, &competitor) {
             Some(dispute) => dispute.conceded.then(|| lose_to(rival)),
             None => Some(once_confirmed(
@@ -374,14 +405,29 @@ impl Registry {
     }
 
     /// Withdraws the local registration. The caller reports the loss after updating the table.
-    fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>) -> Option<Loss> {
+    fn withdraw(&mut self, key: &Key, kept: Option<Arc<[u8]>>, is_replaced: bool) -> Option<Loss> {
         let item = self.remove_own(key, Gone::Lost)?;
         self.names.withdraw(key, LOCAL);
         // Two nodes registered the same process, so it keeps the name.
-        if kept.as_ref() == Some(&item.pid) {
-            return None;
-        }
-        if item.on_conflict == OnConflict::Standby && kept.is_some() {
+        (kept.as_ref() != Some(&item.pid)).then(|| self.lose(key, item, kept, is_replaced))
+    }
+
+    /// Applies the conflict policy of a local registration that is gone.
+    pub(super) fn lose(
+        &mut self,
+        key: &Key,
+        item: Item,
+        kept: Option<Arc<[u8]>>,
+        is_replaced: bool,
+    ) -> Loss {
+        let on_conflict = match item.on_conflict {
+            // An earlier standby keeps its place.
+            OnConflict::Standby if self.standby_of(key).is_some_and(|pid| *pid != item.pid) => {
+                OnConflict::Notify
+            }
+            policy => policy,
+        };
+        if on_conflict == OnConflict::Standby && kept.is_some() {
             self.start_waiting(
                 key,
                 Waiting {
@@ -392,12 +438,13 @@ impl Registry {
                 },
             );
         }
-        Some(Loss {
+        Loss {
             key: key.clone(),
             pid: item.pid,
             kept,
-            on_conflict: item.on_conflict,
-        })
+            on_conflict,
+            is_replaced,
+        }
     }
 
     /// Updates the row of a possibly contested name.
@@ -409,8 +456,13 @@ impl Registry {
         let claim = winner.and_then(|slot| self.claim_of(slot, key));
         let visible = name.visible.as_ref().filter(|row| self.is_shown(row.slot));
         let entry = |claim: &Claim<'_>| self.entry_of(claim.slot, key, &claim.item);
+        let mut vacated = None;
         let change = match (visible, &claim) {
             (None, None) => None,
+            (Some(row), None) if !name.slots.contains(&row.slot) => {
+                vacated = Some(row.clone());
+                None
+            }
             (Some(row), None) => Some(Change::Unregistered {
                 key: key.clone(),
                 pid: row.pid.clone(),
@@ -426,7 +478,6 @@ impl Registry {
                 entry,
             }),
         };
-        ready.names.extend(change);
         let row = claim.map(|claim| Row::new(claim.slot, &claim.item));
         match (&name.slots[..], row) {
             ([], _) => self.names.remove(key),
@@ -439,6 +490,11 @@ impl Registry {
                     name.visible = row;
                 }
             }
+        }
+        match (change, vacated) {
+            (Some(Change::Registered(entry)), _) => self.occupy(entry, ready),
+            (_, Some(row)) => self.vacate(key, row.slot, row.pid, gone, ready),
+            (change, None) => ready.names.extend(change),
         }
     }
 }

@@ -16,7 +16,7 @@ pub(crate) struct InstanceId {
     pub(crate) epoch: u64,
 }
 
-/// What happens to a process that loses its name to an older registration.
+/// What happens to a process that loses its name to another registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnConflict {
     /// The driver terminates the process.
@@ -55,15 +55,18 @@ pub(crate) struct Item {
     pub(crate) seq: u64,
     /// Whether the owner's resolver decides conflicts in which this is the older registration.
     pub(crate) resolve: bool,
+    /// Whether this is a replacing registration, or a tombstone for one.
+    pub(crate) replaces: bool,
     /// The conflict policy. Not replicated.
     pub(crate) on_conflict: OnConflict,
     /// Number of times the process was promoted from standby. Not replicated.
     pub(crate) attempts: u8,
-    /// The decision about younger registrations of the same name.
+    /// The decision about other registrations of the same name.
     pub(crate) verdict: Option<Box<Verdict>>,
 }
 
-/// A resolver's decision. Only the owner of the older registration issues one.
+/// A resolver's decision, which only the owner of the older registration issues, or the list of
+/// replaced registrations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Verdict {
     /// Whether neither process keeps the name. The item then has no process, and stays until the
@@ -93,6 +96,7 @@ impl Item {
             stamp,
             seq: 0,
             resolve: false,
+            replaces: false,
             on_conflict: OnConflict::default(),
             attempts: 0,
             verdict: None,

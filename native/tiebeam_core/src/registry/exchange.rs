@@ -169,6 +169,7 @@ impl Registry {
     /// Hides a replica from the table, but keeps it.
     fn hide_replica(&mut self, slot: Slot, departure: Departure, ready: &mut Ready) {
         self.reassign_memberships(slot, ready);
+        self.purge_vacated(slot, ready);
         let Some(replica) = self.replicas.get_mut(&slot) else {
             return;
         };

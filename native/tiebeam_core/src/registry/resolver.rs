@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::change::{Gone, Loss};
+use super::change::Gone;
 use super::entry::{Claimant, Item, MAX_LOSERS, Verdict};
 use super::key::Key;
 use super::liveness::CheckOrigin;
@@ -89,6 +89,14 @@ impl Registry {
         })
     }
 
+    /// The registrations in a local item's verdict that have not been withdrawn yet.
+    pub(super) fn losers(&self, key: &Key, own: &Item) -> Vec<Claimant> {
+        let slots = self.names.slots(key);
+        let losers = own.verdict.iter().flat_map(|verdict| &verdict.losers);
+        let remains = |old: &&Claimant| slots.iter().any(|&slot| self.is_claimant(slot, key, old));
+        losers.filter(remains).cloned().collect()
+    }
+
     pub(crate) fn forget_dispute(&mut self, key: &Key) {
         if let Some(id) = self.dispute_of.remove(key) {
             self.disputes.remove(&id);
@@ -127,29 +135,18 @@ impl Registry {
             // The younger registration was removed meanwhile, but there may be another.
             return self.settle(&key, Gone::Lost, ready);
         }
-        let mut losers: Vec<_> = own
-            .verdict
-            .iter()
-            .flat_map(|verdict| &verdict.losers)
-            .filter(|&old| slots.iter().any(|&slot| self.is_claimant(slot, &key, old)))
-            .cloned()
-            .collect();
+        let mut losers = self.losers(&key, &own);
         losers.truncate(MAX_LOSERS - 1);
         losers.push(competitor);
         let tombstone = keep == Keep::Neither;
-        let (pid, on_conflict) = (own.pid.clone(), own.on_conflict);
         let item = Item {
             verdict: Some(Box::new(Verdict { tombstone, losers })),
-            ..own
+            ..own.clone()
         };
         self.put_own(key.clone(), item, ready);
         if tombstone {
-            ready.tasks.push(Task::Lost(Loss {
-                key,
-                pid,
-                kept: None,
-                on_conflict,
-            }));
+            let loss = self.lose(&key, own, None, false);
+            ready.tasks.push(Task::Lost(loss));
         }
     }
 }

@@ -18,6 +18,7 @@ mod host;
 mod one_owner;
 mod ownership;
 mod rejoin;
+mod replacement;
 mod same_tables;
 
 use alloc::collections::BTreeMap;
@@ -54,6 +55,14 @@ struct Counts {
     members: u64,
     claimed: u64,
     crossed_claims: u64,
+    replaced: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Workload {
+    Plain,
+    /// A third of the registrations replace, and the nodes' clocks differ.
+    Replacing(Option<mutation::Mutation>),
 }
 
 struct World {
@@ -79,6 +88,10 @@ struct World {
     /// Whether to check safety properties after every step. The cost grows with the number of
     /// acknowledged entries.
     watch: bool,
+    workload: Workload,
+    replacements: replacement::History,
+    /// The last replaced holder of each name, and when it lost the name.
+    last_replaced: BTreeMap<Key, (Arc<[u8]>, Instant)>,
 }
 
 #[derive(Debug)]
@@ -131,6 +144,10 @@ enum SimEvent {
 
 impl World {
     fn new(seed: u64, verbose: bool) -> Self {
+        Self::with(seed, verbose, Workload::Plain)
+    }
+
+    fn with(seed: u64, verbose: bool, workload: Workload) -> Self {
         let mut random = Random::from_seed(seed);
         let count = 2 + random.below(4) as usize;
         let log = [0, 2, 8, 64, MAX_LOG][random.below(5) as usize];
@@ -162,7 +179,16 @@ impl World {
             verbose,
             changed: Instant::ZERO,
             watch: true,
+            workload,
+            replacements: BTreeMap::new(),
+            last_replaced: BTreeMap::new(),
         };
+        if let Workload::Replacing(mutation) = workload {
+            for host in &mut world.hosts {
+                host.mutation = mutation;
+                host.clock_offset = world.random.below(60_000_000);
+            }
+        }
         for a in 0..count {
             world.start(a);
         }
@@ -479,6 +505,7 @@ impl World {
     /// Restarts a node's driver. Its processes survive and register again.
     fn renew(&mut self, node: usize) {
         self.counts.renewed += 1;
+        let stamps = self.hosts[node].stamps.clone();
         let (names, members) = self.hosts[node].renew();
         let now = self.now;
         let view: Vec<_> = self.hosts[node]
@@ -495,13 +522,11 @@ impl World {
         }
         self.execute(node, out);
         for (key, pid, on_conflict) in names {
-            self.register(
-                node,
-                key.scope().into(),
-                key.name().into(),
-                pid,
-                on_conflict,
-            );
+            let replace = match stamps.get(&key) {
+                Some(&(ref holder, stamp)) if *holder == pid => Replace::Restore { stamp },
+                _ => Replace::No,
+            };
+            self.register(node, &key, pid, on_conflict, replace);
         }
         for (key, pid) in members {
             let command = Command::Join {
@@ -518,20 +543,21 @@ impl World {
     fn register(
         &mut self,
         node: usize,
-        scope: String,
-        name: Arc<[u8]>,
+        key: &Key,
         pid: Arc<[u8]>,
         on_conflict: OnConflict,
+        replace: Replace,
     ) {
-        let resolve = scope == "resolved";
+        let resolve = key.scope() == "resolved";
         let command = Command::Register {
-            scope,
-            name,
+            scope: key.scope().into(),
+            name: key.name().into(),
             pid,
             meta: format!("{}", self.random.below(3)).as_bytes().into(),
             on_conflict,
             resolve,
             claimed: false,
+            replace,
         };
         self.submit(node, command);
     }
@@ -547,6 +573,7 @@ impl World {
             on_conflict: OnConflict::Notify,
             resolve: false,
             claimed: true,
+            replace: Replace::No,
         });
         let (at, instance_id) = (node, self.hosts[node].instance_id);
         self.schedule(
@@ -611,6 +638,9 @@ impl World {
                 }
                 let on_conflict = [OnConflict::Exit, OnConflict::Notify, OnConflict::Standby]
                     [self.random.below(3) as usize];
+                if self.workload != Workload::Plain && self.random.below(3) == 0 {
+                    return self.replace(node, &key, pid, on_conflict);
+                }
                 self.log(|| {
                     format!(
                         "{node}: register {scope}/{} {}",
@@ -618,7 +648,7 @@ impl World {
                         pid.escape_ascii()
                     )
                 });
-                self.register(node, scope.into(), name, pid, on_conflict);
+                self.register(node, &key, pid, on_conflict, Replace::No);
             }
             7 => {
                 let scope = scope.into();
@@ -689,9 +719,16 @@ impl World {
                 registry.checked(self.now, id, alive, &mut ready);
             }
         }
+        if let Some(registry) = &mut self.hosts[node].registry {
+            registry.flush_joins(&mut ready);
+        }
         if self.verbose {
             let (names, tasks, replies) = (&ready.names, &ready.tasks, &ready.answers);
             println!("{} {node}: {names:?} {tasks:?} {replies:?}", self.now);
+        }
+        if self.workload != Workload::Plain {
+            self.check_replacements(node, &ready);
+            self.hosts[node].note_stamps();
         }
         for change in ready.names {
             self.changed = self.now;
@@ -849,6 +886,7 @@ impl Counts {
             (&mut self.members, other.members),
             (&mut self.claimed, other.claimed),
             (&mut self.crossed_claims, other.crossed_claims),
+            (&mut self.replaced, other.replaced),
         ] {
             *sum += count;
         }
@@ -924,7 +962,8 @@ fn invariants_hold_for_many_seeds() {
     }
 }
 
-/// Prints one run step by step. Its seed comes from the environment.
+/// Prints one run step by step. Its seed comes from the environment, where `REPLACING=1` selects
+/// the workload of `replacement`.
 #[test]
 #[ignore = "replays the seed in TIEBEAM_SEED"]
 #[allow(
@@ -934,5 +973,8 @@ fn invariants_hold_for_many_seeds() {
 fn manual_replay() {
     let seed = std::env::var("TIEBEAM_SEED").expect("TIEBEAM_SEED is set");
     let seed = seed.parse().expect("TIEBEAM_SEED is a number");
+    if std::env::var("REPLACING").is_ok() {
+        return World::with(seed, true, Workload::Replacing(None)).run();
+    }
     println!("{:#?}", run(seed, true));
 }

@@ -71,6 +71,7 @@ impl Registry {
             pid,
             kept: Some(holder),
             on_conflict,
+            is_replaced: false,
         }));
         Answer::Done
     }

@@ -143,15 +143,20 @@ impl Registry {
     pub(super) fn sweep(&mut self, ready: &mut Ready) {
         let mut budget = self.limits.work_per_step;
         while budget > 0
-            && let Some((slot, items)) = self.retired.last_mut()
+            && let Some((slot, items)) = self.retired.last()
         {
             let slot = *slot;
-            match items.pop_first() {
+            let first = items.keys_after(None).next();
+            match first {
                 Some(key) => {
                     budget -= 1;
                     self.purges.item_removed(slot, &key);
                     if key.what() == What::Name {
                         self.remove_claimant(slot, &key, ready);
+                    }
+                    // Until now, the item could tell which holders it has replaced.
+                    if let Some((_, items)) = self.retired.last_mut() {
+                        items.pop_first();
                     }
                 }
                 None => {

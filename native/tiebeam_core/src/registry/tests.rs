@@ -3,6 +3,7 @@
 mod flow_control;
 mod initial_sync;
 mod purge;
+mod replacement;
 mod rivals;
 
 use alloc::format;
@@ -106,6 +107,7 @@ fn registration(name: &str, pid: &str) -> Command {
         on_conflict: OnConflict::Notify,
         resolve: false,
         claimed: false,
+        replace: Replace::No,
     }
 }
 
@@ -407,6 +409,7 @@ fn limit_errors_are_specific_and_atomic() {
         on_conflict: OnConflict::Notify,
         resolve: false,
         claimed: false,
+        replace: Replace::No,
     };
     for (command, part, bytes, limit) in [
         (long(0, 1, 0, 1), "name", 0, MAX_NAME_BYTES),

@@ -198,6 +198,10 @@ fn command(random: &mut Random) -> Command {
             on_conflict: OnConflict::Notify,
             resolve: random.below(2) == 0,
             claimed: random.below(2) == 0,
+            replace: match random.below(4) {
+                0 => registry::Replace::Yes,
+                _ => registry::Replace::No,
+            },
         }),
         4 => Command::Registry(registry::Command::Unregister {
             scope,

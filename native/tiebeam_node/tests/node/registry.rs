@@ -1,6 +1,7 @@
 //! Names and groups on real Rust nodes, with static addresses instead of epmd.
 
 mod reopening;
+mod replacing;
 mod standby;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -14,7 +14,7 @@
 //! operation = 0:8 key item | 1:8 key reason:8
 //! item      = flags:8  pid  meta  stamp  [count:8 claimant*]    membership: pid is empty (see key)
 //! flags     = 1 resolve | 2 tombstone | 4 there are claimants
-//! claimant  = bytes (node name)  creation:32  stamp
+//! claimant  = bytes (node name)  creation:32  stamp         first "-@-" 0 0: the item replaces
 //! range     = low:64  high:64  digest:64  empty:8
 //! part      = 0:8 (same) | 1:8 (split) | 2:8 up_to:64 count (key item seq)*
 //! reason    = 0 unregistered | 1 exited | 2 lost
@@ -46,6 +46,10 @@ const REPLY: u8 = 7;
 const RESOLVE: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const CLAIMANTS: u8 = 4;
+
+/// The first claimant of a replacing item. It matches no registration, so a node that does not know
+/// it still obeys the verdict. An unknown flag would stop that node's replication.
+const REPLACES: &[u8] = b"\x03-@-\0\0\0\0\0";
 
 fn begin(kind: u8) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
@@ -195,7 +199,8 @@ pub(crate) fn size_of(key: &Key, item: &Item) -> usize {
             .map(|loser| loser.node.as_str().len() + 16);
         names.sum()
     });
-    key.bytes().len() + item.pid.len() + item.meta.len() + claimants + 32
+    let marker = usize::from(item.replaces) * REPLACES.len();
+    key.bytes().len() + item.pid.len() + item.meta.len() + marker + claimants + 32
 }
 
 fn put_key_and_item(out: &mut Vec<u8>, key: &Key, item: &Item) {
@@ -204,6 +209,7 @@ fn put_key_and_item(out: &mut Vec<u8>, key: &Key, item: &Item) {
         .verdict
         .as_ref()
         .map_or(&[][..], |verdict| &verdict.losers);
+    let claimants = usize::from(item.replaces) + losers.len();
     let mut flags = 0;
     if item.resolve {
         flags |= RESOLVE;
@@ -211,7 +217,7 @@ fn put_key_and_item(out: &mut Vec<u8>, key: &Key, item: &Item) {
     if item.is_tombstone() {
         flags |= TOMBSTONE;
     }
-    if !losers.is_empty() {
+    if claimants > 0 {
         flags |= CLAIMANTS;
     }
     out.put_u8(flags);
@@ -221,8 +227,11 @@ fn put_key_and_item(out: &mut Vec<u8>, key: &Key, item: &Item) {
     }
     put_bytes(out, &item.meta);
     put_number(out, item.stamp);
-    if !losers.is_empty() {
-        out.put_u8(losers.len() as u8);
+    if claimants > 0 {
+        out.put_u8(claimants as u8);
+        if item.replaces {
+            out.put(REPLACES);
+        }
         for claimant in losers {
             put_bytes(out, claimant.node.as_str().as_bytes());
             out.put_u32(claimant.creation);
@@ -411,26 +420,33 @@ fn read_item(
         tombstone: flags & TOMBSTONE != 0,
         losers: Vec::new(),
     };
+    let mut replaces = false;
     if flags & CLAIMANTS != 0 {
         let count = usize::from(input.u8()?);
         if count == 0 || count > MAX_LOSERS {
             return Err(input.invalid("invalid claimant count, expected 1 to 8"));
         }
-        for _ in 0..count {
+        for index in 0..count {
             let name = read_counted(input, MAX_BYTES)?;
+            let (creation, stamp) = (input.u32()?, read_number(input)?);
+            if index == 0 && (name, creation, stamp) == (&b"-@-"[..], 0, 0) {
+                replaces = true;
+                continue;
+            }
             let name = core::str::from_utf8(name).ok();
             let node = name.and_then(|name| NodeName::parse(name).ok());
             verdict.losers.push(Claimant {
                 node: node.ok_or_else(|| input.invalid("invalid node name"))?,
-                creation: input.u32()?,
-                stamp: read_number(input)?,
+                creation,
+                stamp,
             });
         }
     }
-    let decided = flags & (TOMBSTONE | CLAIMANTS) != 0;
+    let decided = verdict.tombstone || !verdict.losers.is_empty();
     Ok(Item {
         seq,
         resolve: flags & RESOLVE != 0,
+        replaces,
         verdict: decided.then(|| Box::new(verdict)),
         ..Item::new(pid, meta, stamp)
     })
@@ -612,6 +628,37 @@ mod tests {
     }
 
     #[test]
+    fn replacing_item_is_encoded_as_a_verdict() {
+        let claimant = |node, creation, stamp| Claimant {
+            node: NodeName::parse(node).unwrap(),
+            creation,
+            stamp,
+        };
+        let put = |replaces, losers: Vec<Claimant>| {
+            let tombstone = false;
+            let item = Item {
+                replaces,
+                verdict: (!losers.is_empty()).then(|| Box::new(Verdict { tombstone, losers })),
+                ..item(1)
+            };
+            Message::Operations {
+                instance_id: INSTANCE_ID,
+                from: 0,
+                head: 1,
+                has_more: false,
+                operations: vec![Operation::Put(Key::name_in("s", b"n"), item)],
+            }
+        };
+        for count in 0..MAX_LOSERS {
+            let losers = vec![claimant("b@h", 7, 9); count];
+            let marked = [vec![claimant("-@-", 0, 0)], losers.clone()].concat();
+            let replacing = put(true, losers);
+            assert_eq!(encode(&replacing), encode(&put(false, marked)));
+            assert_eq!(decode(&encode(&replacing)), Ok(replacing));
+        }
+    }
+
+    #[test]
     fn encoding_is_backward_compatible() {
         let vectors = include_str!("../../../vectors/registry.txt");
         assert_unchanged(vectors, samples().iter().map(encode));
@@ -662,6 +709,15 @@ mod tests {
 
     #[test]
     fn flipped_bytes_never_panic() {
-        assert_sound(&samples(), encode, decode);
+        let mut samples = samples();
+        if let Message::Operations { operations, .. } = &mut samples[0] {
+            for operation in operations {
+                if let Operation::Put(_, item) = operation {
+                    item.replaces = true;
+                }
+            }
+        }
+        samples.extend(self::samples().drain(..1));
+        assert_sound(&samples, encode, decode);
     }
 }

@@ -32,6 +32,11 @@ pub(super) struct Host {
     pub(super) claims: BTreeMap<Key, Command>,
     /// Memberships acknowledged with `Done`.
     pub(super) joined: BTreeMap<Key, Arc<[u8]>>,
+    /// The process and timestamp of each replacing registration.
+    pub(super) stamps: BTreeMap<Key, (Arc<[u8]>, u64)>,
+    /// How far the wall clock is ahead, in microseconds.
+    pub(super) clock_offset: u64,
+    pub(super) mutation: Option<mutation::Mutation>,
 }
 
 /// The guarantee implied by a `Done` reply.
@@ -74,6 +79,9 @@ impl Host {
             standby: BTreeMap::new(),
             claims: BTreeMap::new(),
             joined: BTreeMap::new(),
+            stamps: BTreeMap::new(),
+            clock_offset: 0,
+            mutation: None,
         }
     }
 
@@ -105,12 +113,15 @@ impl Host {
         self.epoch += 1;
         self.instance_id += 1;
         self.wakes_at = None;
-        self.registry = Some(Registry::new(Config {
+        let registry = self.registry.insert(Registry::new(Config {
             node: self.name.clone(),
             creation: self.creation,
             epoch: self.epoch,
             limits: self.limits.clone(),
         }));
+        registry.set_wall_clock(Instant::ZERO, self.clock_offset);
+        registry.mutation = self.mutation;
+        self.stamps.clear();
         self.table.clear();
         self.purged.clear();
         self.calls.clear();
@@ -126,6 +137,16 @@ impl Host {
             names,
             core::mem::take(&mut self.joined).into_iter().collect(),
         )
+    }
+
+    pub(super) fn note_stamps(&mut self) {
+        let stamps = self.registry.iter().flat_map(|registry| {
+            let stamps = registry.replacing_stamps();
+            stamps.filter_map(|(key, stamp)| {
+                Some((key.clone(), (registry.items.get(&key)?.pid, stamp)))
+            })
+        });
+        self.stamps = stamps.collect();
     }
 
     pub(super) fn spawn(&mut self) -> Arc<[u8]> {
@@ -234,7 +255,11 @@ impl Host {
             Promise::Claim { .. } => {}
             Promise::NoName(key) => {
                 self.promised.remove(&key);
-                self.standby.remove(&key);
+                // A replaced holder may stand by for the local one that was unregistered.
+                let mut registry = self.registry.iter();
+                if registry.all(|registry| registry.standby_of(&key).is_none()) {
+                    self.standby.remove(&key);
+                }
             }
             Promise::Member(key, pid) => {
                 assert_eq!(self.table.get(&key).map(|row| &row.pid), Some(&pid));

@@ -20,8 +20,9 @@ fn bytes(names: usize, changed: usize, log: usize) -> (u64, u64) {
     (0..2).for_each(|node| world.hosts[node].start());
     let pid = world.hosts[0].spawn();
     let register = |world: &mut World, number: usize| {
-        let name = format!("a name of usual length {number}").as_bytes().into();
-        world.register(0, "plain".into(), name, pid.clone(), OnConflict::Notify);
+        let name = format!("a name of usual length {number}");
+        let key = Key::name_in("plain", name.as_bytes());
+        world.register(0, &key, pid.clone(), OnConflict::Notify, Replace::No);
     };
     (0..names).for_each(|number| register(&mut world, number));
     world.connect(0, 1);

@@ -37,7 +37,9 @@ impl Driver {
         children.lost(loss.key.scope(), name, &pid);
         let winner = loss.kept.as_ref();
         let winner = winner.and_then(|winner| pid_of(winner, &mut self.atoms));
-        log_loss(loss, winner.as_ref(), process);
+        if !loss.is_replaced {
+            log_loss(loss, winner.as_ref(), process);
+        }
         let winner = winner.map_or_else(|| Term::atom("nil"), Term::from);
         let name = term_of(loss.key.name());
         match loss.on_conflict {

@@ -2,7 +2,9 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use tiebeam_core::registry::Replace;
 use tiebeam_wire::{Pid, Term};
 
 use crate::actor::actor_ref::ClusterName;
@@ -171,9 +173,13 @@ impl ChildSpec {
         let name = RegisteredName::new(registry, name);
         // A standby regains its name by itself.
         let is_repeatable = options.on_conflict != Some(OnConflict::Standby);
+        let has_started = AtomicBool::new(false);
         self.with_cluster_name(name.clone(), is_repeatable, move |pid, on_demand| {
             let registered = Arc::clone(&name);
             let mut options = options.clone();
+            if has_started.swap(true, Ordering::Relaxed) {
+                options.replace = Replace::No;
+            }
             options.on_conflict.get_or_insert(match on_demand {
                 true => OnConflict::Exit,
                 false => OnConflict::Standby,

@@ -37,8 +37,8 @@ pub enum RegistryEvent {
         /// Its process.
         pid: Pid,
     },
-    /// A name changed holders. The previous holder lost a conflict, or exited while the new one was
-    /// on standby.
+    /// A name changed holders. The previous holder was [replaced](crate::RegisterOptions::replace),
+    /// lost a conflict, or exited while the new one was on standby.
     Replaced {
         /// The name.
         name: Name,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tiebeam_core::NodeName;
-use tiebeam_core::registry::OnConflict;
+use tiebeam_core::registry::{OnConflict, Replace};
 use tiebeam_wire::{DecodeError, Pid, Term, decode};
 
 use super::RegistryError;
@@ -28,6 +28,7 @@ pub struct RegisterOptions {
     pub(super) on_conflict: Option<OnConflict>,
     /// Whether the scope's conflict resolver applies.
     pub(super) uses_resolver: bool,
+    pub(super) replace: Replace,
 }
 
 impl RegisterOptions {
@@ -37,6 +38,7 @@ impl RegisterOptions {
             meta: no_meta(),
             on_conflict: None,
             uses_resolver: true,
+            replace: Replace::No,
         }
     }
 
@@ -67,7 +69,24 @@ impl RegisterOptions {
         self
     }
 
-    /// Sets what happens if the process loses the name to an older registration after a netsplit:
+    /// Takes the name from its holder, as the newest connection of a device must.
+    ///
+    /// The registration waits for no other node, even if the holder's node hangs or is cut off. The
+    /// holder gets its own [conflict policy](Self::on_conflict), and subscribers get one
+    /// [`Replaced`](crate::RegistryEvent::Replaced). While the new holder lives, the old one does
+    /// not get the name back, except as a standby for a holder whose node is down.
+    ///
+    /// If two registrations have not seen each other, a replacing one wins against a plain one, and
+    /// the newer of two replacing ones wins, by the nodes' clocks. No resolver is called.
+    ///
+    /// A [supervised child](crate::ChildSpec::registered_with) replaces only in its first start, or
+    /// two of them would take turns forever.
+    pub fn replace(mut self) -> Self {
+        self.replace = Replace::Yes;
+        self
+    }
+
+    /// Sets what happens if the process is replaced, or loses the name in a conflict:
     ///
     /// - `Exit`: it receives the exit signal `{shutdown, {name_conflict, Name, Kept}}`, where
     ///   `Kept` is the current holder or `nil`. The resulting restart does not count toward a

@@ -536,7 +536,7 @@ impl Row {
 mod tests {
     use std::time::Duration;
 
-    use tiebeam_core::registry::{Command, Departure, Gone, OnConflict};
+    use tiebeam_core::registry::{Command, Departure, Gone, OnConflict, Replace};
     use tiebeam_core::{CallId, Instant, Random, Ready};
     use tiebeam_wire::Term;
 
@@ -576,6 +576,7 @@ mod tests {
             on_conflict: OnConflict::Notify,
             resolve: false,
             claimed: false,
+            replace: Replace::No,
         }
     }
 

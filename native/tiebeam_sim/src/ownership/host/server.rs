@@ -234,6 +234,7 @@ impl World {
             on_conflict: OnConflict::Notify,
             resolve: false,
             claimed: false,
+            replace: registry::Replace::No,
         };
         self.call_registry(pid, command)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tiebeam_core::registry::{Command, OnConflict};
+use tiebeam_core::registry::{Command, OnConflict, Replace};
 use tiebeam_wire::{Atom, Pid, Term};
 
 use crate::cluster::codec::{pid_bytes, term_bytes};
@@ -222,6 +222,7 @@ fn register(
             on_conflict: OnConflict::Notify,
             resolve: false,
             claimed: false,
+            replace: Replace::No,
         },
         pid: pid.clone(),
     })
