@@ -14,13 +14,13 @@ defmodule Support.Names do
     end
   end
 
-  @doc "Starts a subscriber to all events, whose messages `events/0` returns too."
-  def subscribe(cluster) do
+  @doc "Starts a subscriber, whose messages `events/0` returns too."
+  def subscribe(cluster, options \\ []) do
     {recorder, caller} = {recorder(), self()}
 
     subscriber =
       spawn(fn ->
-        send(caller, {self(), Tiebeam.Registry.subscribe(cluster)})
+        send(caller, {self(), Tiebeam.Registry.subscribe(cluster, options)})
         hold(recorder)
       end)
 

@@ -253,8 +253,14 @@ defmodule Tiebeam.Raft.Driver do
 
       change =
         case :ets.lookup(state.raft_table, {kind, Key.from_name(name)}) do
-          [{_key, ^token, _pid, _meta}] -> :updated
-          _ -> :registered
+          [{_key, ^token, _pid, last}] ->
+            if kind == :name and is_pid(pid),
+              do: UnsentEvents.put(state.members, {:updated, :strong, name, pid, meta}, last)
+
+            :updated
+
+          _ ->
+            :registered
         end
 
       :ets.insert(state.raft_table, {{kind, Key.from_name(name)}, token, pid, meta})
@@ -363,7 +369,7 @@ defmodule Tiebeam.Raft.Driver do
       [{_key, _token, pid, meta} | _] = rows ->
         # A new core reports the current holders again, but no release.
         if kind == :name and is_pid(pid),
-          do: UnsentEvents.put(state.members, {:unregistered, :strong, name, pid, :freed})
+          do: UnsentEvents.put(state.members, {:unregistered, :strong, name, pid, :freed}, meta)
 
         Enum.each(rows, &:ets.delete(state.raft_table, elem(&1, 0)))
         changed(state, kind, name, {:unregistered, pid, meta})

@@ -39,7 +39,7 @@ defmodule Tiebeam.Server.Carryover do
       :ets.insert(Publisher.new(cluster).table, rows.subscriptions)
       :ets.insert(Cache.table(cluster), rows.services)
       :ets.insert(Table.raft_of(cluster), rows.strong_names)
-      Enum.each(rows.removals, &UnsentEvents.put(members, &1))
+      for {event, last} <- rows.removals, do: UnsentEvents.put(members, event, last)
       HeldEvents.hold(cluster, rows.departures)
     end
 
@@ -90,9 +90,9 @@ defmodule Tiebeam.Server.Carryover do
 
     removals =
       for row <- other_names ++ other_memberships,
-          {_change, scope, name, _pid, _reason} = event = removal(row),
+          {{_change, scope, name, _pid, _reason}, _last} = removal = removal(row),
           Subscriptions.subscribed?(subscriptions, scope, name),
-          do: event
+          do: removal
 
     %{
       names: names,
@@ -128,11 +128,11 @@ defmodule Tiebeam.Server.Carryover do
     end
   end
 
-  defp removal({{scope, name}, pid, _meta, _owner}),
-    do: {:unregistered, scope, name, pid, :restarted}
+  defp removal({{scope, name}, pid, meta, _owner}),
+    do: {{:unregistered, scope, name, pid, :restarted}, meta}
 
-  defp removal({{scope, key, pid}, _meta, _owner}),
-    do: {:left, scope, Key.to_name(key), pid, :restarted}
+  defp removal({{scope, key, pid}, meta, _owner}),
+    do: {{:left, scope, Key.to_name(key), pid, :restarted}, meta}
 
   defp strong_names(cluster) do
     table = Table.raft_of(cluster)

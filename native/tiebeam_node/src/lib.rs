@@ -171,10 +171,11 @@ pub use self::{
         Singleton, SingletonError, SingletonHolder, SlotHolder, Standby, StateMachine, TaskMember,
     },
     registry::{
-        Conflict, Departure, Groups, Keep, MAX_META_BYTES, MAX_NAME_BYTES, MAX_NAME_DEPTH,
-        MAX_SCOPES, Name, NameError, OnConflict, Refusal, RegisterOptions, Registration, Registry,
-        RegistryError, RegistryEvent, RegistryEvents, RegistryLimits, RemovalReason, Service,
-        ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions, Services,
+        Conflict, Departure, EntryEvent, EntryEvents, Groups, Keep, MAX_META_BYTES, MAX_NAME_BYTES,
+        MAX_NAME_DEPTH, MAX_SCOPES, Name, NameError, OnConflict, Refusal, RegisterOptions,
+        Registration, Registry, RegistryError, RegistryEvent, RegistryEvents, RegistryLimits,
+        RemovalReason, Service, ServiceChange, ServiceChanges, ServiceFilter, ServiceOptions,
+        Services,
     },
     resilience::{
         Backoff, BreakerError, BreakerSettings, BreakerState, CircuitBreaker, Delays, Failure,

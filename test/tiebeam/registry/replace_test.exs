@@ -57,6 +57,21 @@ defmodule Tiebeam.Registry.ReplaceTest do
   end
 
   @tag :extended
+  test "the entries of a departed node are reported with their last metadata" do
+    [a, b] = start(2)
+    pids = register(b, [])
+    await_holders([a], pids)
+    subscriber = Beam.on(a, Names, :subscribe, [@cluster, [last_metadata: true]])
+    BeamMember.stop_cluster(b)
+
+    expected =
+      for {name, pid} <- Enum.zip(@names, pids),
+          do: {:unregistered, :default, name, pid, :left, b.node}
+
+    eventually(fn -> Enum.sort(events(a, subscriber)) == expected end)
+  end
+
+  @tag :extended
   test "a holder whose node hangs is replaced, and does not return" do
     [a, b, c] = start(3)
     old = register(b, replace: true)

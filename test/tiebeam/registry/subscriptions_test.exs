@@ -46,6 +46,38 @@ defmodule Tiebeam.Registry.SubscriptionsTest do
     end
   end
 
+  test "on request, events carry the metadata that they remove or overwrite" do
+    plain = Support.Names.subscribe(@cluster)
+    :ok = Registry.subscribe(@cluster, last_metadata: true)
+    {me, other} = {self(), spawn(Process, :sleep, [:infinity])}
+    :ok = Registry.register(@cluster, "n", me, 1)
+    :ok = Registry.update_meta(@cluster, "n", 2)
+    :ok = Registry.register(@cluster, "n", other, 3, replace: true)
+    for meta <- [4, 5], do: :ok = Group.join(@cluster, "g", me, meta)
+    :ok = Group.leave(@cluster, "g", me)
+    assert_received {:tiebeam, @cluster, {:lost, :default, "n", ^other}}
+    Process.exit(other, :kill)
+
+    events = [
+      {{:registered, :default, "n", me, 1}, []},
+      {{:updated, :default, "n", me, 2}, [1]},
+      {{:replaced, :default, "n", other, 3, me}, [2]},
+      {{:joined, :default, "g", me, 4}, []},
+      {{:rejoined, :default, "g", me, 5}, [4]},
+      {{:left, :default, "g", me, :unregistered}, [5]},
+      {{:unregistered, :default, "n", other, :exited}, [3]}
+    ]
+
+    for {event, last} <- events do
+      assert_receive {:tiebeam, @cluster, received}, 5_000
+      assert Tuple.to_list(received) == Tuple.to_list(event) ++ last
+    end
+
+    expected = for {event, _last} <- events, do: {plain, event}
+    eventually(fn -> Support.Names.events() == expected end)
+    Enum.each([plain, Process.whereis(Support.Names)], &Process.exit(&1, :kill))
+  end
+
   test "subscription options filter events" do
     for {options, expected} <- [
           {[name: 1.0], [default: 1.0]},

@@ -8,6 +8,7 @@ defmodule Tiebeam.Registry.API.Options do
     on_conflict: :on_conflict,
     resolve: :function,
     replace: :boolean,
+    last_metadata: :boolean,
     pid: :pid,
     hide_suspect: :boolean,
     limit: :limit,

@@ -10,20 +10,26 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
   # Maximum number of topics per process. Beyond that, a prefix or the whole scope is cheaper.
   @max_topics 65_536
 
-  @type topic :: :all | {:scope, atom} | {:name, atom, term} | {:prefix, atom, binary | tuple}
+  @type filter :: :all | {:scope, atom} | {:name, atom, term} | {:prefix, atom, binary | tuple}
+  @type topic :: filter | {:last_metadata, filter}
 
   # Beyond this many scopes with subscribers, all scopes count as subscribed.
   @max_scopes 1_024
 
   # `used?` is whether there has been any subscriber, and `scopes` has the scopes that have had one,
   # or is `:all`. `prefix_sizes` holds every prefix size seen so far, and is bounded by the maximum
-  # name size.
+  # name size. `last_metadata?` is whether any subscriber has asked for that.
   @enforce_keys [:cluster, :publisher]
-  defstruct @enforce_keys ++ [used?: false, scopes: %{}, prefix_sizes: []]
+  defstruct @enforce_keys ++ [used?: false, last_metadata?: false, scopes: %{}, prefix_sizes: []]
 
   @doc "Returns the topic for the options of `Tiebeam.Registry.subscribe/2`."
   @spec topic!(keyword) :: topic
   def topic!(options) do
+    {last_metadata?, options} = Keyword.pop(options, :last_metadata)
+    if last_metadata?, do: {:last_metadata, filter!(options)}, else: filter!(options)
+  end
+
+  defp filter!(options) do
     scope = options[:scope] || :default
 
     case Keyword.delete(options, :scope) do
@@ -68,6 +74,8 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
 
   defp key(topic), do: {:names, Key.from_name(topic)}
 
+  defp put(state, {:last_metadata, filter}), do: put(%{state | last_metadata?: true}, filter)
+
   defp put(%{scopes: scopes, prefix_sizes: sizes} = state, topic),
     do: %{
       state
@@ -89,11 +97,15 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
 
   defp put_size(sizes, _topic), do: sizes
 
-  @doc "Removes one subscription of a process, or all of them with `:all`."
+  @doc "Removes a process's subscriptions with one filter, or all of them with `:all`."
   @spec unsubscribe(struct, pid, topic) :: :ok
+  def unsubscribe(state, pid, {:last_metadata, filter}), do: unsubscribe(state, pid, filter)
+
   def unsubscribe(%{publisher: publisher}, pid, topic) do
     keys =
-      if topic == :all, do: Publisher.topics(publisher, pid, {:names, :_}), else: [key(topic)]
+      if topic == :all,
+        do: Publisher.topics(publisher, pid, {:names, :_}),
+        else: [key(topic), key({:last_metadata, topic})]
 
     Enum.each(keys, &Publisher.unsubscribe(publisher, pid, &1))
   end
@@ -105,22 +117,38 @@ defmodule Tiebeam.Registry.Events.Subscriptions do
   @doc "Returns whether a name or group has a subscriber."
   @spec subscribed?(struct, scope :: atom, name :: term) :: boolean
   def subscribed?(state, scope, name),
-    do: used?(state, scope) and Publisher.subscribed?(state.publisher, keys(state, scope, name))
+    do:
+      used?(state, scope) and
+        Publisher.subscribed?(state.publisher, keys(state, filters(state, scope, name)))
 
-  @doc "Sends an event to the subscribers of its name or group."
-  @spec publish(struct, event :: tuple) :: :ok
-  def publish(%{used?: false}, _event), do: :ok
+  @doc "Sends an event to the subscribers of its name or group. `last` is the metadata before it."
+  @spec publish(struct, event :: tuple, last :: term) :: :ok
+  def publish(%{used?: false}, _event, _last), do: :ok
 
-  def publish(state, event) do
-    keys = keys(state, elem(event, 1), elem(event, 2))
-    Publisher.publish(state.publisher, keys, {:tiebeam, state.cluster, event})
+  def publish(state, event, last) do
+    filters = filters(state, elem(event, 1), elem(event, 2))
+
+    if state.last_metadata? and elem(event, 0) not in [:registered, :joined] do
+      send_to(state, Enum.map(filters, &key/1), event)
+      send_to(state, last_metadata_keys(filters), Tuple.insert_at(event, tuple_size(event), last))
+    else
+      send_to(state, keys(state, filters), event)
+    end
   end
 
-  defp keys(state, scope, name) do
+  defp send_to(state, keys, event),
+    do: Publisher.publish(state.publisher, keys, {:tiebeam, state.cluster, event})
+
+  defp keys(%{last_metadata?: false}, filters), do: Enum.map(filters, &key/1)
+  defp keys(_state, filters), do: Enum.map(filters, &key/1) ++ last_metadata_keys(filters)
+
+  defp last_metadata_keys(filters), do: Enum.map(filters, &key({:last_metadata, &1}))
+
+  defp filters(state, scope, name) do
     prefixes =
       for size <- state.prefix_sizes, prefix = prefix(name, size), do: {:prefix, scope, prefix}
 
-    Enum.map([:all, {:scope, scope}, {:name, scope, name} | prefixes], &key/1)
+    [:all, {:scope, scope}, {:name, scope, name} | prefixes]
   end
 
   defp prefix(name, size) when is_binary(name) and byte_size(name) >= size,

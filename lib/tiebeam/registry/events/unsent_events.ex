@@ -3,24 +3,49 @@ defmodule Tiebeam.Registry.Events.UnsentEvents do
   # Records each event for subscribers before its row is written, until it has been sent. A server
   # can be killed between the two, and the next one then sends the event.
   #
-  # The rows are `{{:unsent_event, order, scope, name, pid}, event}`, in the table of members.
+  # The rows are `{{:unsent_event, order, scope, name, pid}, event, last}`, in the table of members.
+  # `last` is the metadata that the event removes or overwrites.
 
   alias Tiebeam.Registry.{Key, Scopes}
   alias Tiebeam.Table
 
-  @spec put(members :: :ets.table(), event :: tuple) :: true
-  def put(members, event), do: :ets.insert(members, {key(event), event})
+  @spec put(members :: :ets.table(), event :: tuple, last :: term) :: true
+  def put(members, event, last), do: :ets.insert(members, {key(event), event, last})
+
+  @doc "Returns an event's last metadata: as recorded, or else from the row that it will change."
+  @spec last_metadata(Tiebeam.name(), members :: :ets.table(), event :: tuple) :: term
+  def last_metadata(cluster, members, event) do
+    case :ets.lookup(members, key(event)) do
+      [{_key, _event, last}] -> last
+      [] -> current_metadata(cluster, event)
+    end
+  end
+
+  @doc "Returns the metadata of the row that an event is about to change."
+  @spec current_metadata(Tiebeam.name(), event :: tuple) :: term
+  def current_metadata(cluster, {change, scope, group, pid, _detail})
+      when change in [:joined, :rejoined, :left],
+      do:
+        with(
+          [{_key, meta, _owner}] <- membership(cluster, scope, group, pid),
+          do: meta,
+          else: ([] -> nil)
+        )
+
+  def current_metadata(cluster, event),
+    do: with({_pid, meta} <- holder(cluster, elem(event, 1), elem(event, 2)), do: meta)
 
   @spec delete(members :: :ets.table(), event :: tuple) :: true
   def delete(members, event), do: :ets.delete(members, key(event))
 
   @doc "Passes the events whose change the tables show to `send`, and deletes all of them."
-  @spec flush(Tiebeam.name(), send :: (event :: tuple -> term)) :: :ok
+  @spec flush(Tiebeam.name(), send :: (event :: tuple, last :: term -> term)) :: :ok
   def flush(cluster, send) do
     members = Table.members_of(cluster)
 
-    for {key, event} <- :ets.match_object(members, {{:unsent_event, :_, :_, :_, :_}, :_}) do
-      if shown?(cluster, event), do: send.(event)
+    for {key, event, last} <-
+          :ets.match_object(members, {{:unsent_event, :_, :_, :_, :_}, :_, :_}) do
+      if shown?(cluster, event), do: send.(event, last)
       :ets.delete(members, key)
     end
 

@@ -308,7 +308,7 @@ impl Driver {
         }
         self.calls.reply_all(answers, &self.core);
         for batch in purge_batches {
-            self.registry.table.add_purged(batch.keys, batch.is_last);
+            self.purge(batch);
         }
         for event in claim_events {
             self.notify_holder(event);

@@ -1,6 +1,6 @@
 //! Applies registry changes to the table, and notifies processes that lose or gain a name.
 
-use tiebeam_core::registry::{Change, Key, Loss, OnConflict};
+use tiebeam_core::registry::{Change, Key, Loss, OnConflict, PurgeBatch};
 use tiebeam_wire::elixir::inspect;
 use tiebeam_wire::{Pid, Term};
 
@@ -18,12 +18,24 @@ use crate::util::sync::Mutex;
 
 impl Driver {
     pub(super) fn table(&mut self, change: &Change) {
-        self.registry.table.apply(change, &mut self.atoms);
+        let removed = self.registry.table.apply(change, &mut self.atoms);
         if self.registry_events.has_subscribers()
             && let Some(event) = KeyedEvent::change(change, &mut self.atoms)
         {
-            self.registry_events.publish(event);
+            self.registry_events.publish(event.with_removed(removed));
         }
+    }
+
+    /// Deletes a batch of a departed node's rows: immediately if a subscriber wants them, so that
+    /// its events keep their order.
+    pub(super) fn purge(&mut self, mut batch: PurgeBatch) {
+        let table = &self.registry.table;
+        if table.reports_purged_rows() {
+            let removed = table.delete_hidden(&std::mem::take(&mut batch.keys), &mut self.atoms);
+            self.registry_events
+                .publish(KeyedEvent::default().with_removed(removed));
+        }
+        table.add_purged(batch.keys, batch.is_last);
     }
 
     /// Notifies a process that it lost its name. The process is local, or registered through this

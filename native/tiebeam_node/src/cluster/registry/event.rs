@@ -1,7 +1,7 @@
 //! Name and group events.
 
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use tiebeam_core::NodeName;
@@ -10,6 +10,8 @@ use tiebeam_wire::Pid;
 use tokio::sync::broadcast;
 
 use crate::cluster::codec::{Atoms, pid_of};
+use crate::cluster::registry::Shared;
+use crate::cluster::registry::table::{Removed, Row};
 use crate::term::name::Name;
 use crate::util::publisher::Subscription;
 use crate::util::stream::{SourceStream, impl_stream};
@@ -96,7 +98,8 @@ pub enum RegistryEvent {
         gone: RemovalReason,
     },
     /// All names and memberships registered through a node were removed together, without
-    /// individual events.
+    /// individual events, unless the subscription is [with
+    /// metadata](RegistryEvents::with_metadata).
     Purged {
         /// The node.
         node: NodeName,
@@ -112,22 +115,42 @@ pub enum RegistryEvent {
 }
 
 /// An event with the key that subscriptions filter on.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct KeyedEvent {
     /// The name or membership; `None` for a purge, which all subscribers get.
     key: Option<Key>,
-    event: RegistryEvent,
+    /// `None` for a further batch of a purge.
+    pub(super) event: Option<RegistryEvent>,
+    pub(super) previous: Option<Row>,
+    pub(super) current: Option<Row>,
+    /// The rows of a departed node that were deleted before the event.
+    pub(super) purged: Option<Arc<[(Key, Row)]>>,
 }
 
 impl KeyedEvent {
+    fn new(key: Option<Key>, event: RegistryEvent) -> Self {
+        Self {
+            key,
+            event: Some(event),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the rows that the table has given up.
+    pub(in crate::cluster) fn with_removed(self, removed: Removed) -> Self {
+        Self {
+            previous: removed.visible,
+            purged: (!removed.purged.is_empty()).then(|| removed.purged.into()),
+            ..self
+        }
+    }
+
     pub(in crate::cluster) fn change(change: &Change, atoms: &mut Atoms) -> Option<Self> {
         let name = |key: &Key| Name::from_bytes_unchecked(key.name());
-        let entry_of = |entry: &Entry, atoms: &mut Atoms| {
-            Some((
-                entry.key.clone(),
-                name(&entry.key),
-                pid_of(&entry.pid, atoms)?,
-            ))
+        let mut current = None;
+        let mut entry_of = |entry: &Entry, atoms: &mut Atoms| {
+            let row = current.insert(Row::from_entry(entry, atoms)?);
+            Some((entry.key.clone(), name(&entry.key), row.pid.clone()))
         };
         let (key, event) = match change {
             Change::Registered(entry) => {
@@ -162,41 +185,32 @@ impl KeyedEvent {
             Change::Purged {
                 node, departure, ..
             } => {
-                return Some(Self {
-                    key: None,
-                    event: RegistryEvent::Purged {
-                        node: node.clone(),
-                        departure: *departure,
-                    },
-                });
+                let (node, departure) = (node.clone(), *departure);
+                return Some(Self::new(None, RegistryEvent::Purged { node, departure }));
             }
         };
         Some(Self {
-            key: Some(key),
-            event,
+            current,
+            ..Self::new(Some(key), event)
         })
     }
 
     pub(in crate::cluster) fn lost(loss: &Loss, atoms: &mut Atoms) -> Option<Self> {
         let winner = loss.kept.as_ref();
-        Some(Self {
-            key: Some(loss.key.clone()),
-            event: RegistryEvent::Lost {
-                name: Name::from_bytes_unchecked(loss.key.name()),
-                pid: pid_of(&loss.pid, atoms)?,
-                kept: winner.and_then(|winner| pid_of(winner, atoms)),
-            },
-        })
+        let event = RegistryEvent::Lost {
+            name: Name::from_bytes_unchecked(loss.key.name()),
+            pid: pid_of(&loss.pid, atoms)?,
+            kept: winner.and_then(|winner| pid_of(winner, atoms)),
+        };
+        Some(Self::new(Some(loss.key.clone()), event))
     }
 
     pub(in crate::cluster) fn promoted(key: &Key, pid: &[u8], atoms: &mut Atoms) -> Option<Self> {
-        Some(Self {
-            key: Some(key.clone()),
-            event: RegistryEvent::Promoted {
-                name: Name::from_bytes_unchecked(key.name()),
-                pid: pid_of(pid, atoms)?,
-            },
-        })
+        let event = RegistryEvent::Promoted {
+            name: Name::from_bytes_unchecked(key.name()),
+            pid: pid_of(pid, atoms)?,
+        };
+        Some(Self::new(Some(key.clone()), event))
     }
 }
 
@@ -209,6 +223,7 @@ pub struct RegistryEvents {
     scope: Arc<str>,
     kind: What,
     filter: Filter,
+    pub(super) purge_interest: Weak<()>,
 }
 
 /// Which names in the scope a subscription covers.
@@ -230,16 +245,13 @@ impl Filter {
 }
 
 impl RegistryEvents {
-    pub(in crate::cluster) fn new(
-        receiver: Subscription<KeyedEvent>,
-        scope: Arc<str>,
-        kind: What,
-    ) -> Self {
+    pub(in crate::cluster) fn new(shared: &Shared, kind: What) -> Self {
         Self {
-            receiver: receiver.into(),
-            scope,
+            receiver: shared.events.subscribe().into(),
+            scope: shared.scope.clone(),
             kind,
             filter: Filter::All,
+            purge_interest: Arc::downgrade(&shared.table.purge_interest),
         }
     }
 
@@ -275,19 +287,27 @@ impl RegistryEvents {
     }
 
     fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Option<RegistryEvent>> {
-        while let Some(received) = ready!(self.receiver.poll_recv(cx)) {
-            let KeyedEvent { key, event } = match received {
-                Ok(event) => event,
-                Err(count) => return Poll::Ready(Some(RegistryEvent::Missed(count))),
-            };
-            let is_relevant = key.is_none_or(|key| {
-                key.what() == self.kind && key.scope() == &*self.scope && self.filter.accepts(&key)
-            });
-            if is_relevant {
-                return Poll::Ready(Some(event));
+        while let Some(keyed) = ready!(self.poll_relevant(cx)) {
+            if keyed.event.is_some() {
+                return Poll::Ready(keyed.event);
             }
         }
         Poll::Ready(None)
+    }
+
+    pub(super) fn poll_relevant(&mut self, cx: &mut Context<'_>) -> Poll<Option<KeyedEvent>> {
+        while let Some(received) = ready!(self.receiver.poll_recv(cx)) {
+            let keyed = received
+                .unwrap_or_else(|count| KeyedEvent::new(None, RegistryEvent::Missed(count)));
+            if keyed.key.as_ref().is_none_or(|key| self.covers(key)) {
+                return Poll::Ready(Some(keyed));
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    pub(super) fn covers(&self, key: &Key) -> bool {
+        key.what() == self.kind && key.scope() == &*self.scope && self.filter.accepts(key)
     }
 }
 

@@ -313,11 +313,7 @@ impl Groups {
     /// Subscribes to group changes in this scope. To avoid missing a change, read the members after
     /// subscribing.
     pub fn subscribe(&self) -> RegistryEvents {
-        RegistryEvents::new(
-            self.shared.subscribe(),
-            self.shared.scope.clone(),
-            What::Member,
-        )
+        RegistryEvents::new(&self.shared, What::Member)
     }
 }
 

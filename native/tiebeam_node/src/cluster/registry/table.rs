@@ -48,6 +48,14 @@ impl Stored {
     }
 }
 
+/// The rows that a change has deleted or overwritten.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Removed {
+    pub(super) visible: Option<Row>,
+    /// Rows that a purge had hidden, if a subscriber wants them.
+    pub(super) purged: Vec<(Key, Row)>,
+}
+
 /// The members of a group.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Members {
@@ -196,6 +204,8 @@ pub(in crate::cluster) struct Table {
     owners: Owners,
     /// Batches of keys of hidden rows, until a purge has listed them all.
     purged: Mutex<Vec<Vec<Key>>>,
+    /// Shared with each subscriber that wants the rows of a departed node.
+    pub(super) purge_interest: Arc<()>,
     /// Notified when a group or name that slot placement reads may have changed, by the name of its
     /// ring, pool or singleton.
     pub(in crate::cluster) placement: KeyedNotify,
@@ -312,7 +322,8 @@ impl Table {
     }
 
     /// Applies a change to the table.
-    pub(in crate::cluster) fn apply(&self, change: &Change, atoms: &mut Atoms) {
+    pub(in crate::cluster) fn apply(&self, change: &Change, atoms: &mut Atoms) -> Removed {
+        let mut removed = Removed::default();
         match change {
             Change::Registered(entry) | Change::Updated(entry) | Change::Replaced { entry, .. } => {
                 match Row::from_entry(entry, atoms) {
@@ -323,38 +334,42 @@ impl Table {
                             owner: Arc::clone(&owner),
                         };
                         let old = self.names.insert(Address(entry.key.clone()), stored);
-                        let old = old.as_ref().map(|old| &*old.owner);
-                        self.owners.recount(entry.key.scope(), old, Some(&owner));
+                        let old_owner = old.as_ref().map(|old| &*old.owner);
+                        self.owners
+                            .recount(entry.key.scope(), old_owner, Some(&owner));
+                        self.collect(&entry.key, old, &mut removed);
                     }
                     // The owning node sent an invalid pid, so treat the name as unregistered.
-                    None => self.remove(&entry.key),
+                    None => drop(self.remove(&entry.key)),
                 }
                 self.notify(&entry.key);
                 self.notify_placement(&entry.key);
             }
             Change::Unregistered { key, .. } => {
-                self.remove(key);
+                self.collect(key, self.remove(key), &mut removed);
                 self.notify(key);
                 self.notify_placement(key);
             }
             Change::Joined(entry) | Change::Rejoined(entry) => {
                 if let Some(row) = Row::from_entry(entry, atoms) {
                     let owner = self.owners.get(&entry.node, entry.creation);
-                    self.groups
+                    let old = self
+                        .groups
                         .entry(Address(entry.key.clone()))
                         .or_default()
                         .rows_mut()
                         .insert(row.pid.clone(), Stored { row, owner });
+                    self.collect(&entry.key, old, &mut removed);
                     self.notify_placement(&entry.key);
                 }
             }
             Change::Left { key, pid, .. } => {
                 let address = Address(key.clone());
                 let Some(pid) = pid_of(pid, atoms) else {
-                    return;
+                    return removed;
                 };
                 if let Some(mut members) = self.groups.get_mut(&address) {
-                    members.rows_mut().remove(&pid);
+                    self.collect(key, members.rows_mut().remove(&pid), &mut removed);
                 }
                 self.groups
                     .remove_if(&address, |_, members| members.rows.is_empty());
@@ -367,10 +382,24 @@ impl Table {
                 ..
             } => {
                 self.owners.purge(node, *creation);
-                self.delete_hidden(keys, atoms);
+                removed = self.delete_hidden(keys, atoms);
                 self.placement.notify_all();
                 self.notify_all();
             }
+        }
+        removed
+    }
+
+    /// Whether a subscriber wants the rows of a departed node.
+    pub(in crate::cluster) fn reports_purged_rows(&self) -> bool {
+        Arc::strong_count(&self.purge_interest) > 1
+    }
+
+    fn collect(&self, key: &Key, old: Option<Stored>, removed: &mut Removed) {
+        match old {
+            Some(old) if !old.owner.is_purged() => removed.visible = Some(old.row),
+            Some(old) if self.reports_purged_rows() => removed.purged.push((key.clone(), old.row)),
+            _ => {}
         }
     }
 
@@ -400,20 +429,23 @@ impl Table {
         self.notify_all();
     }
 
-    fn remove(&self, key: &Key) {
+    fn remove(&self, key: &Key) -> Option<Stored> {
         let lookup_key = (key.scope(), key.name());
-        if let Some((_, old)) = self.names.remove(&lookup_key as &dyn LookupKey) {
-            self.owners.recount(key.scope(), Some(&old.owner), None);
-        }
+        let (_, old) = self.names.remove(&lookup_key as &dyn LookupKey)?;
+        self.owners.recount(key.scope(), Some(&old.owner), None);
+        Some(old)
     }
 
     /// Deletes those of the rows with these keys that are hidden.
-    fn delete_hidden(&self, keys: &[Key], atoms: &mut Atoms) {
+    pub(in crate::cluster) fn delete_hidden(&self, keys: &[Key], atoms: &mut Atoms) -> Removed {
+        let mut removed = Removed::default();
         for key in keys {
             let address = Address(key.clone());
             let Some(pid) = key.member() else {
-                self.names
+                let old = self
+                    .names
                     .remove_if(&address, |_, stored| stored.owner.is_purged());
+                self.collect(key, old.map(|(_, old)| old), &mut removed);
                 continue;
             };
             if let Some(pid) = pid_of(pid, atoms)
@@ -423,11 +455,12 @@ impl Table {
                     .get(&pid)
                     .is_some_and(|stored| stored.owner.is_purged())
             {
-                members.rows_mut().remove(&pid);
+                self.collect(key, members.rows_mut().remove(&pid), &mut removed);
             }
             self.groups
                 .remove_if(&address, |_, members| members.rows.is_empty());
         }
+        removed
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {

@@ -86,3 +86,60 @@ async fn supervised_child_replaces_only_in_its_first_start() {
     .await;
     assert_eq!(names.whereis("device").as_ref(), Some(holder.pid()));
 }
+
+#[tokio::test]
+async fn events_with_metadata_add_up_to_the_entries() {
+    use std::collections::BTreeMap;
+    use tiebeam_node::EntryEvents;
+
+    async fn add_up(events: &mut EntryEvents, count: usize, totals: &mut BTreeMap<u8, i64>) {
+        for _ in 0..count {
+            let event = loop {
+                let event = with_deadline("an event", events.recv()).await.unwrap();
+                if event.previous.is_some() || event.current.is_some() {
+                    break event;
+                }
+            };
+            for (entry, change) in [(event.previous, -1), (event.current, 1)] {
+                if let Some(entry) = entry {
+                    *totals.entry(entry.meta().unwrap()).or_default() += change;
+                }
+            }
+        }
+        totals.retain(|_, total| *total != 0);
+    }
+
+    // The core lists the keys of a departed node at once, or in batches.
+    for count in [3_u32, 1_500] {
+        let ([a, b], [on_a, on_b]) = pair().await;
+        let mut names = on_b.registry().subscribe().with_metadata();
+        let mut groups = on_b.groups().subscribe().with_metadata();
+        let [old, new] = [&a, &b].map(|node| node.spawn_anonymous().unwrap());
+        let options = |customer: u8| RegisterOptions::new().meta(&customer).unwrap();
+        let (registry, mut totals) = (on_a.registry(), BTreeMap::new());
+        for name in 0..count {
+            registry
+                .register_with(name, old.pid(), options(1))
+                .await
+                .unwrap();
+        }
+        registry.update_meta(0, &2_u8).await.unwrap();
+        registry.unregister(1).await.unwrap();
+        on_a.groups()
+            .join_with("g", old.pid(), &4_u8)
+            .await
+            .unwrap();
+        add_up(&mut names, count as usize + 2, &mut totals).await;
+        add_up(&mut groups, 1, &mut totals).await;
+        assert_eq!(totals, [(1, i64::from(count) - 2), (2, 1), (4, 1)].into());
+
+        on_b.registry()
+            .register_with(0, new.pid(), options(3).replace())
+            .await
+            .unwrap();
+        on_a.leave().await;
+        add_up(&mut names, count as usize - 1, &mut totals).await;
+        add_up(&mut groups, 1, &mut totals).await;
+        assert_eq!(totals, [(3, 1)].into());
+    }
+}
