@@ -78,6 +78,30 @@ defmodule Tiebeam.Registry.SubscriptionsTest do
     Enum.each([plain, Process.whereis(Support.Names)], &Process.exit(&1, :kill))
   end
 
+  test "a name that changes hands leaves no row behind, with or without a subscriber" do
+    :ok = Registry.subscribe(@cluster, name: "watched")
+    server = Tiebeam.Table.process(@cluster)
+
+    for name <- ["watched", "unwatched"], options <- [[], [on_conflict: :exit, replace: true]] do
+      [old, new] = for _ <- 1..2, do: spawn(Process, :sleep, [:infinity])
+      :ok = Registry.register(@cluster, name, old, nil, options)
+
+      # The server finds the holder dead in the turn that registers its successor.
+      :ok = :sys.suspend(server)
+      reply = Registry.register_async(@cluster, name, new, nil, options)
+      Process.exit(old, :kill)
+      :ok = :sys.resume(server)
+      assert_receive {^reply, :ok}, 5_000
+      Process.exit(new, :kill)
+      eventually(fn -> Registry.count(@cluster) == 0 end)
+    end
+
+    eventually(fn ->
+      rows = @cluster |> Tiebeam.Table.members_of() |> :ets.tab2list()
+      not Enum.any?(rows, &(inspect(&1) =~ "watched"))
+    end)
+  end
+
   test "subscription options filter events" do
     for {options, expected} <- [
           {[name: 1.0], [default: 1.0]},
