@@ -96,6 +96,47 @@ defmodule Tiebeam.RegistryTest do
       assert Registry.count(@cluster) == 0
     end
 
+    test "a scope that is no atom is an error in every function" do
+      for {module, function, arguments} <- [
+            {Registry, :whereis, ["n"]},
+            {Registry, :lookup, ["n"]},
+            {Registry, :registered?, ["n"]},
+            {Registry, :count, []},
+            {Registry, :names, []},
+            {Registry, :names_of, [self()]},
+            {Registry, :local_names, []},
+            {Registry, :select, [[{{:_, :_, :_}, [], [true]}]]},
+            {Registry, :subscribe, []},
+            {Registry, :unsubscribe, []},
+            {Group, :members, ["g"]},
+            {Group, :local_members, ["g"]},
+            {Group, :lookup, ["g"]},
+            {Group, :groups, []},
+            {Group, :publish, ["g", :message]},
+            {Group, :call, ["g", :request]}
+          ] do
+        assert_raise ArgumentError, ~r/:scope cannot be "s"; it must be an atom/, fn ->
+          apply(module, function, [@cluster | arguments] ++ [[scope: "s"]])
+        end
+      end
+
+      for {module, function, arguments} <- [
+            {Registry, :unregister, ["n"]},
+            {Registry, :update_meta, ["n", 1]},
+            {Registry, :update_meta, ["n", & &1]},
+            {Registry, :await, ["n"]},
+            {Group, :join, ["g", self(), nil]},
+            {Group, :leave, ["g", self()]}
+          ] do
+        assert {:error, {:invalid_scope, _reason}} =
+                 apply(module, function, [@cluster | arguments] ++ [[scope: "s"]])
+      end
+
+      assert_raise ArgumentError, ~r/must be an atom/, fn ->
+        GenServer.whereis({:via, Registry, {@cluster, "s", "n", nil}})
+      end
+    end
+
     test "strong names and :via names refuse :replace" do
       for function <- [:register, :register_async, :register_with_retry] do
         assert_raise ArgumentError, ~r/:replace is not available in the :strong scope/, fn ->

@@ -5,6 +5,7 @@ defmodule Tiebeam.Registry.API.Options do
   alias Tiebeam.{Arguments, Table}
 
   @types [
+    scope: :atom,
     on_conflict: :on_conflict,
     resolve: :function,
     replace: :boolean,
@@ -15,18 +16,27 @@ defmodule Tiebeam.Registry.API.Options do
     timeout: :timeout
   ]
 
+  @write_types Keyword.delete(@types, :scope)
+
+  def options!(options, known), do: check!(options, known, @types)
+
+  # For a function that returns an invalid scope as an error.
+  def write_options!(options, known), do: check!(options, known, @write_types)
+
   # Fast path for lookups, which rarely have options.
-  def options!([], _known), do: []
+  defp check!([], _known, _types), do: []
 
   # `nil` stands for the default, except where it is a value: a name, a tag, or no resolver.
-  def options!(options, known) do
+  defp check!(options, known, types) do
     options
-    |> Arguments.check_types!(known, @types)
+    |> Arguments.check_types!(known, types)
     |> Enum.reject(fn {key, value} -> value == nil and key not in [:name, :resolve, :tag] end)
   end
 
   def scope!([]), do: :default
   def scope!(options), do: options!(options, [:scope])[:scope] || :default
+
+  def write_scope!(options), do: write_options!(options, [:scope])[:scope] || :default
 
   # Per-name options override the cluster's, which override the default: the first occurrence of a
   # key counts.

@@ -121,7 +121,12 @@ defmodule Tiebeam.Registry.API.Via do
 
   defp find(via) do
     {cluster, scope, name, _metadata, _options} = via(via)
-    unless is_atom(scope), do: Ambiguity.check_via!(via)
+
+    unless is_atom(scope) do
+      Ambiguity.check_via!(via)
+      Options.scope!(scope: scope)
+    end
+
     {cluster, Lookup.find(cluster, scope, name)}
   end
 

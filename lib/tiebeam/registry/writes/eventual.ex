@@ -88,7 +88,8 @@ defmodule Tiebeam.Registry.Writes.Eventual do
              do: update_meta(cluster, scope, name, fun)
 
       nil ->
-        {:error, :unknown}
+        with :ok <- if(is_atom(scope), do: :ok, else: Name.check_scope(scope)),
+             do: {:error, :unknown}
     end
   end
 end
