@@ -45,8 +45,7 @@ defmodule Tiebeam.Test do
   - `partition/2` sets mismatched cookies between two sides and disconnects them. Both sides
     notice immediately, as when a switch refuses connections, and cannot reconnect until `heal/1`.
     It does not simulate silent packet loss: use `pause_node/2` to test failure detection time.
-    Two Rust nodes cannot be partitioned from each other, because only BEAM nodes can be told to
-    disconnect. Put a BEAM node on one of the two sides.
+    To split or heal two Rust nodes, the kit briefly connects a hidden node to them.
   - `pause_node/2` suspends the OS process (SIGSTOP). Its connections stay open but unresponsive,
     like those of a hung host or a migrating virtual machine. It resumes with its old view of the
     cluster.
@@ -66,7 +65,7 @@ defmodule Tiebeam.Test do
 
   alias Tiebeam.{Arguments, Command, Group, Leader, Registry}
   alias Tiebeam.Command.Env
-  alias Tiebeam.Test.{Epmd, Node, Pause}
+  alias Tiebeam.Test.{Controller, Epmd, Node, Pause}
 
   @typedoc "One node, or a list of nodes."
   @type nodes :: Node.t() | [Node.t()]
@@ -463,29 +462,15 @@ defmodule Tiebeam.Test do
   def partition(side, other) do
     pairs = for a <- List.wrap(side), b <- List.wrap(other), do: {a, b}
 
-    for {%{kind: :rust} = a, %{kind: :rust} = b} <- pairs,
-        do:
-          raise(
-            ArgumentError,
-            "cannot partition #{a.node} from #{b.node}: both are Rust nodes; " <>
-              "one of them must be a BEAM node"
-          )
+    control(pairs, fn links, call ->
+      # Change all cookies before closing any connection, or the nodes would reconnect immediately.
+      for {from, to} <- links,
+          do: call.(from, :erlang, :set_cookie, [to.node, :"cut off by #{from.node}"])
 
-    # Change all cookies before closing any connection, or the nodes would reconnect immediately.
-    for pair <- both_directions(pairs),
-        {%{kind: :beam} = from, to} = pair,
-        do: call(from, :erlang, :set_cookie, [to.node, :"cut off by #{from.node}"])
-
-    for {from, to} <- both_directions(pairs), do: call(from, :erlang, :disconnect_node, [to.node])
-
-    eventually(
-      fn ->
-        Enum.all?(both_directions(pairs), fn {from, to} -> to.node not in connected(from) end)
-      end,
-      within: @call_timeout
-    )
-
-    :ok
+      for {from, to} <- links, do: call.(from, :erlang, :disconnect_node, [to.node])
+      cut? = fn {from, to} -> to.node not in call.(from, :erlang, :nodes, [:connected]) end
+      eventually(fn -> Enum.all?(links, cut?) end, within: @call_timeout)
+    end)
   end
 
   @doc "Heals a netsplit between these nodes. Returns once they have reconnected."
@@ -493,25 +478,37 @@ defmodule Tiebeam.Test do
   def heal(nodes) do
     pairs = for a <- nodes, b <- nodes, a.node < b.node, do: {a, b}
 
-    for {from, to} <- both_directions(pairs),
-        do: call(from, :erlang, :set_cookie, [to.node, to.cookie])
-
-    eventually(
-      fn ->
-        Enum.all?(both_directions(pairs), fn {from, to} ->
-          call(from, :net_kernel, :connect_node, [to.node]) == true
-        end)
-      end,
-      within: @call_timeout
-    )
-
-    :ok
+    control(pairs, fn links, call ->
+      links = Enum.filter(links, &restore_cookie(&1, call))
+      connect = fn {from, to} -> call.(from, :net_kernel, :connect_node, [to.node]) == true end
+      eventually(fn -> Enum.all?(links, connect) end, within: @call_timeout)
+    end)
   end
 
-  # Returns the pairs in both directions, keeping those whose first node is a BEAM node, which the
-  # kit can control.
-  defp both_directions(pairs) do
-    for {a, b} <- pairs, {%{kind: :beam} = from, to} <- [{a, b}, {b, a}], do: {from, to}
+  defp restore_cookie({from, to}, call) do
+    call.(from, :erlang, :set_cookie, [to.node, to.cookie])
+  catch
+    # A Rust node that refuses the call has not been split from another either.
+    _kind, _reason when from.kind == :rust -> false
+  end
+
+  # Runs `fun` with the directed pairs whose first node enforces the split, and a function that
+  # calls it. Between a BEAM node and a Rust node, the BEAM node suffices.
+  defp control(pairs, fun) do
+    links =
+      for {a, b} <- pairs,
+          {from, to} <- [{a, b}, {b, a}],
+          from.kind == :beam or to.kind == :rust,
+          do: {from, to}
+
+    Controller.run(for({%{kind: :rust} = node, _to} <- links, do: node), fn call_rust ->
+      fun.(links, fn
+        %{kind: :beam} = node, module, function, args -> call(node, module, function, args)
+        node, module, function, args -> call_rust.(node, module, function, args)
+      end)
+    end)
+
+    :ok
   end
 
   defp connected(node), do: call(node, :erlang, :nodes, [:connected])

@@ -142,10 +142,6 @@ defmodule Tiebeam.TestTest do
     heal(nodes)
     assert_members(Kit, nodes, seen(nodes))
 
-    assert_raise ArgumentError, ~r/cannot partition .+: both are Rust nodes/, fn ->
-      partition(rust, rust)
-    end
-
     kill_node(rust)
     assert_members(Kit, [a], seen(a))
 
@@ -157,6 +153,24 @@ defmodule Tiebeam.TestTest do
       fn -> call(a, Tiebeam, :member, [Kit, restarted.node]).status == :left end,
       @timeout
     )
+  end
+
+  @tag :extended
+  test "two Rust nodes can be partitioned" do
+    options = [name: Kit, program: RustPeer.program()]
+    [a, first, second] = nodes = start_cluster([:beam, :rust, :rust], options)
+    connected? = fn -> second.node in call(a, :erpc, :call, [first.node, :erlang, :nodes, []]) end
+    eventually(connected?, @timeout)
+    partition(first, second)
+    refute call(a, :erpc, :call, [first.node, :net_kernel, :connect_node, [second.node]])
+    heal([first, second])
+    assert connected?.()
+
+    # No BEAM node reaches the second one.
+    partition([a, first], second)
+    assert_members(Kit, [a, first], seen([a, first]))
+    heal(nodes)
+    assert_members(Kit, nodes, seen(nodes))
   end
 
   test "every assertion accepts Rust nodes" do

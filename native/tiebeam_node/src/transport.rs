@@ -188,6 +188,8 @@ struct Inner {
     config: TransportConfig,
     /// The current cookie for peers that have none of their own.
     cookie: Mutex<String>,
+    /// The current per-peer cookies.
+    peer_cookies: Mutex<HashMap<String, String>>,
     local: Local,
     port: u16,
     tls: Option<Arc<ReloadingConfig>>,
@@ -255,6 +257,18 @@ impl Transport {
     /// Replaces the cookie for later handshakes. Connections and per-peer cookies stay.
     pub(crate) fn set_cookie(&self, cookie: &str) {
         *self.inner.cookie.lock() = cookie.to_owned();
+    }
+
+    /// Replaces one peer's cookie for later handshakes. Returns `false` if too many have their own.
+    pub(crate) fn set_peer_cookie(&self, peer: &str, cookie: &str) -> bool {
+        // Far more than a cluster has nodes. Any connected node can add one.
+        const MAX_PEER_COOKIES: usize = 4096;
+        let mut cookies = self.inner.peer_cookies.lock();
+        let has_room = cookies.len() < MAX_PEER_COOKIES || cookies.contains_key(peer);
+        if has_room {
+            cookies.insert(peer.to_owned(), cookie.to_owned());
+        }
+        has_room
     }
 
     /// Returns the epmd port, for both local and remote hosts.
@@ -437,6 +451,7 @@ impl Listening {
                 self.config.max_unauthenticated_per_address,
             ),
             cookie: Mutex::new(self.config.cookie.clone()),
+            peer_cookies: Mutex::new(self.config.peer_cookies.clone()),
             config: self.config,
             local,
             port: self.port,
@@ -467,7 +482,7 @@ impl fmt::Debug for Listening {
 
 impl Inner {
     fn cookie(&self, peer: &str) -> String {
-        let own = self.config.peer_cookies.get(peer).cloned();
+        let own = self.peer_cookies.lock().get(peer).cloned();
         own.unwrap_or_else(|| self.cookie.lock().clone())
     }
 

@@ -50,6 +50,15 @@ pub(super) fn export(node: &Node) {
         node.transport().set_cookie(args[0].as_atom()?.as_str());
         Some(Term::from(true))
     });
+    export("erlang", "set_cookie", 2, |node, args| {
+        let (peer, cookie) = (args[0].as_atom()?, args[1].as_atom()?.as_str());
+        if peer == node.name() {
+            node.transport().set_cookie(cookie);
+        } else if !node.transport().set_peer_cookie(peer.as_str(), cookie) {
+            return None;
+        }
+        Some(Term::from(true))
+    });
     export("erlang", "function_exported", 3, |node, args| {
         let [
             Term::Atom(module),
