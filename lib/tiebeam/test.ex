@@ -518,6 +518,13 @@ defmodule Tiebeam.Test do
   be reused.
   """
   @spec kill_node(Node.t()) :: :ok
+  def kill_node(%Node{kind: :rust, process: command} = node) do
+    # A running command would report its program's exit as a crash.
+    :ok = :sys.suspend(command, @call_timeout)
+    Pause.signal(node.os_pid, :KILL)
+    GenServer.stop(command, :normal, @call_timeout)
+  end
+
   def kill_node(%Node{process: process} = node) do
     monitor = Process.monitor(process)
     Pause.signal(node.os_pid, :KILL)

@@ -142,7 +142,10 @@ defmodule Tiebeam.TestTest do
     heal(nodes)
     assert_members(Kit, nodes, seen(nodes))
 
+    monitor = Process.monitor(rust.process)
     kill_node(rust)
+    # Any other reason is logged as a crash.
+    assert_receive {:DOWN, ^monitor, :process, _command, :normal}, 5_000
     assert_members(Kit, [a], seen(a))
 
     restarted = start_rust_node(name: rust.node, program: RustPeer.program(), join: [a])
