@@ -49,7 +49,9 @@ defmodule Tiebeam.Metrics do
     {"suspicions", "Suspicions raised by this node", :suspicions},
     {"deaths", "Members declared dead", :deaths},
     {"evictions", "Dead members disconnected", :evictions},
-    {"contested", "Contested verdicts, which left the member suspect", :contested}
+    {"contested", "Contested verdicts, which left the member suspect", :contested},
+    {"name_conflicts", "Names lost in a conflict", :name_conflicts},
+    {"name_replacements", "Names lost to a replacing registration", :name_replacements}
   ]
 
   @doc """

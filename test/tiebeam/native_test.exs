@@ -207,7 +207,7 @@ defmodule Tiebeam.NativeTest do
     [a, b] = [new(), new(%{node: :b@h})]
     connect(a, b, 1_000)
     metrics = Native.metrics(a)
-    assert map_size(metrics) == 17 and Enum.all?(Map.values(metrics), &is_integer/1)
+    assert map_size(metrics) == 19 and Enum.all?(Map.values(metrics), &is_integer/1)
     assert metrics.sent > 0 and metrics.received > 0 and metrics.received_bytes > 0
   end
 

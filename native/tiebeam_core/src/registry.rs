@@ -213,6 +213,9 @@ pub struct Registry {
     vacated: BTreeMap<Key, Vacated>,
     /// Whether this registry has seen a replacing registration. Until then, none is searched for.
     has_replacements: bool,
+    /// How often a local process has lost a name in a conflict, and to a replacing registration.
+    pub(crate) conflicts: u64,
+    pub(crate) replacements: u64,
     #[cfg(test)]
     mutation: Option<mutation::Mutation>,
 }
@@ -280,6 +283,8 @@ impl Registry {
             names: Registrations::default(),
             vacated: BTreeMap::new(),
             has_replacements: false,
+            conflicts: 0,
+            replacements: 0,
             #[cfg(test)]
             mutation: None,
         }

@@ -425,6 +425,8 @@ pub(crate) struct MetricsMap {
     syncs_equal: u64,
     ignored: u64,
     queued: u64,
+    name_conflicts: u64,
+    name_replacements: u64,
 }
 
 impl From<Metrics> for MetricsMap {
@@ -447,6 +449,8 @@ impl From<Metrics> for MetricsMap {
             syncs_equal: metrics.syncs_equal,
             ignored: metrics.ignored,
             queued: metrics.queued,
+            name_conflicts: metrics.name_conflicts,
+            name_replacements: metrics.name_replacements,
         }
     }
 }

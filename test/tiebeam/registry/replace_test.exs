@@ -47,6 +47,15 @@ defmodule Tiebeam.Registry.ReplaceTest do
     for {name, old, new} <- Enum.zip([@names, second, third]),
         do: eventually(fn -> events(b, old) == [{:lost, :default, name, new}] end)
 
+    for peer <- [a, b] do
+      eventually(fn ->
+        metrics = Beam.on(peer, Tiebeam.Metrics, :prometheus, [@cluster])
+
+        metrics =~ ~r/^tiebeam_name_replacements_total\S* 50$/m and
+          metrics =~ ~r/^tiebeam_name_conflicts_total\S* 0$/m
+      end)
+    end
+
     expected =
       for {old, new} <- [{first, second}, {second, third}],
           {name, old, new} <- Enum.zip([@names, old, new]),

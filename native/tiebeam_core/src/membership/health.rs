@@ -99,6 +99,10 @@ pub struct Metrics {
     pub ignored: u64,
     /// Membership updates currently queued for gossip.
     pub queued: u64,
+    /// Names that this node's processes have lost in a conflict.
+    pub name_conflicts: u64,
+    /// Names that this node's processes have lost to a replacing registration.
+    pub name_replacements: u64,
 }
 
 #[cfg(test)]

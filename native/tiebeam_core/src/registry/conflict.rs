@@ -420,6 +420,8 @@ impl Registry {
         kept: Option<Arc<[u8]>>,
         is_replaced: bool,
     ) -> Loss {
+        self.conflicts += u64::from(!is_replaced);
+        self.replacements += u64::from(is_replaced);
         let on_conflict = match item.on_conflict {
             // An earlier standby keeps its place.
             OnConflict::Standby if self.standby_of(key).is_some_and(|pid| *pid != item.pid) => {

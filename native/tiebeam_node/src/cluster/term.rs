@@ -125,6 +125,8 @@ pub(super) fn metrics(metrics: Metrics) -> Term {
         ("syncs_equal", metrics.syncs_equal),
         ("ignored", metrics.ignored),
         ("queued", metrics.queued),
+        ("name_conflicts", metrics.name_conflicts),
+        ("name_replacements", metrics.name_replacements),
     ];
     map(counts.map(|(name, count)| (name, Term::from(count))))
 }

@@ -155,7 +155,13 @@ fn concurrent_registrations_rank_by_kind_and_then_by_age() {
         trio.register(A, "a", on_a);
         trio.register(B, "b", on_b);
         trio.assert_settled(winner);
-        assert_eq!(trio.losers().len(), 1);
+        let is_replaced = (on_a, on_b) != (Replace::No, Replace::No);
+        assert!(matches!(trio.losers()[..], [(_, reason)] if reason == is_replaced));
+        let loser = &trio.nodes[usize::from(winner == "a")].registry;
+        assert_eq!(
+            (loser.conflicts, loser.replacements),
+            (u64::from(!is_replaced), u64::from(is_replaced))
+        );
     }
 }
 

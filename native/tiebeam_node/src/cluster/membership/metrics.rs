@@ -189,6 +189,16 @@ impl Exposition {
                 "Contested verdicts, which left the member suspect",
                 metrics.contested,
             ),
+            (
+                "name_conflicts",
+                "Names lost in a conflict",
+                metrics.name_conflicts,
+            ),
+            (
+                "name_replacements",
+                "Names lost to a replacing registration",
+                metrics.name_replacements,
+            ),
         ] {
             self.describe(name, "counter", help);
             self.row(format_args!("{name}_total"), value);

@@ -40,6 +40,13 @@ async fn name_changes_hands_in_one_event() {
         kept: Some(was.clone()),
     };
     assert_eq!(next(&mut events).await, lost);
+    for cluster in [&on_a, &on_b] {
+        eventually("it is counted", async || {
+            cluster.metrics().name_replacements == 1
+        })
+        .await;
+        assert_eq!(cluster.metrics().name_conflicts, 0);
+    }
     eventually("the first holder exits", async || {
         !a.is_process_alive(first.pid())
     })
