@@ -144,7 +144,7 @@ for {name, text} <- ExamplesTest.Readme.all() do
   defmodule Module.concat(ExamplesTest, Macro.camelize(name)) do
     use ExUnit.Case, async: true
 
-    @moduletag if(name == "porting", do: :extended, else: :full)
+    @moduletag if(name in ["gateway", "porting"], do: :extended, else: :full)
     @moduletag example: name
 
     alias ExamplesTest.{Output, Readme}
