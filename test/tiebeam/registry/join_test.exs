@@ -45,6 +45,17 @@ defmodule Tiebeam.Registry.JoinTest do
     end
   end
 
+  test "every join is answered while the number of concurrent callers changes" do
+    for callers <- [1, 16, 2, 200, 1, 64, 63, 1] do
+      join = fn caller ->
+        Enum.uniq(for n <- 1..5, do: Group.join(@cluster, {caller, n}, self()))
+      end
+
+      replies = Task.async_stream(1..callers, join, max_concurrency: callers, timeout: 30_000)
+      assert Enum.uniq(replies) == [ok: [:ok]]
+    end
+  end
+
   test "a join is indexed on return where a registry or a watch follows its scope" do
     start_supervised!({GlobalRegistry, name: Topics, cluster: @cluster, keys: :duplicate})
     {:ok, watch, []} = Services.watch(@cluster, scope: :apis)

@@ -9,18 +9,20 @@ defmodule Tiebeam.Registry.Writes.Request do
   alias Tiebeam.Registry.{Name, Scopes}
   alias Tiebeam.Registry.Writes.Backpressure
 
-  Record.defrecord(:request, :registry, [:command, :pid, :policy, :entry])
+  Record.defrecord(:request, :registry, [:command, :pid, :policy, :entry, batch?: false])
 
   @typedoc """
   `command` is a `t:Tiebeam.Native.registry_command/0` whose pid is not encoded yet: see
-  `command/1`. `pid` is the process that the server must monitor.
+  `command/1`. `pid` is the process that the server must monitor. `batch?` lets the request wait
+  for others: see `Tiebeam.Registry.Writes.Burst`.
   """
   @type t ::
           record(:request,
             command: tuple,
             pid: pid | nil,
             policy: conflict_policy | nil,
-            entry: entry | nil
+            entry: entry | nil,
+            batch?: boolean
           )
 
   @typedoc """
@@ -67,7 +69,8 @@ defmodule Tiebeam.Registry.Writes.Request do
     with :ok <- Name.check_scope(scope),
          {:ok, bytes} <- Name.encode(group),
          {:ok, meta} <- Name.encode_meta(meta) do
-      {:ok, request(command: {:join, scope, bytes, pid, meta}, pid: pid)}
+      batch? = not match?(name when elem(name, 0) == :tiebeam, group)
+      {:ok, request(command: {:join, scope, bytes, pid, meta}, pid: pid, batch?: batch?)}
     end
   end
 
