@@ -53,7 +53,9 @@ defmodule Tiebeam.Registry.Writes.Request do
       name = Name.normalize(name)
       row = {{scope, name}, pid, meta, node()}
       policy = conflict_policy(row, on_conflict, resolve)
-      {:ok, request(command: command, pid: pid, policy: policy, entry: row)}
+
+      {:ok,
+       request(command: command, pid: pid, policy: policy, entry: row, batch?: rank == :replace)}
     end
   end
 
