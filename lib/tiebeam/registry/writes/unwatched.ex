@@ -13,7 +13,7 @@ defmodule Tiebeam.Registry.Writes.Unwatched do
             when is_tuple(name) and tuple_size(name) > 0 and elem(name, 0) == :tiebeam
 
   @doc """
-  Inserts names of one scope, and deletes those of exited processes. Also returns the change in
+  Writes names of one scope, and deletes those of exited processes. Also returns the change in
   their number.
   """
   @spec write_names([Native.change()], atom, :ets.table(), notifier :: struct) ::
@@ -37,6 +37,9 @@ defmodule Tiebeam.Registry.Writes.Unwatched do
       1
     end
   end
+
+  defp write_name({:replaced, row, _previous}, scope, table, notifier),
+    do: write_name({:registered, row}, scope, table, notifier) && 0
 
   # The exit has already deleted the conflict policies.
   defp write_name({:unregistered, {scope, name}, _pid, :exited}, scope, table, notifier) do

@@ -78,6 +78,10 @@ impl Registry {
         ready: &mut Ready,
     ) {
         let may_be_replaced = old.is_none() && !self.hidden_replacements(key).is_empty();
+        let is_successor = item.replaces && old.is_none() && !item.is_tombstone();
+        if is_successor && !may_be_replaced && self.succeed(slot, key, item, ready).is_some() {
+            return;
+        }
         if item.is_tombstone() || may_be_replaced || !self.names.insert_single(key, slot) {
             self.add_claimant(slot, key, item, old);
             return self.settle(key, Gone::Lost, ready);
@@ -141,7 +145,18 @@ impl Registry {
                 self.vacate(key, slot, item.pid, gone, ready);
             }
             self.promote(key);
-        } else if self.names.contains(key) {
+        } else if let Some(name) = self.names.contested(key) {
+            // Fast path: the only loser has withdrawn.
+            let holder = name.visible.as_ref().map(|row| row.slot);
+            let holder = holder.filter(|&holder| holder != slot && self.is_shown(holder));
+            if let Some(holder) = holder
+                && name.slots == [slot, holder]
+            {
+                self.contested.remove(key);
+                self.names.remove(key);
+                self.names.insert_single(key, holder);
+                return;
+            }
             self.names.withdraw(key, slot);
             self.list_replaced(key, Some(&item), ready);
             self.settle(key, gone, ready);

@@ -10,16 +10,19 @@
 //!   again repeats the verdict in a local item: its registration of the name, or a tombstone.
 
 use alloc::sync::Arc;
+use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Registry;
+use super::change::{Change, Gone};
 use super::command::{Answer, Replace};
 use super::conflict::Claim;
 use super::entry::{Claimant, Item, MAX_LOSERS, Verdict};
 use super::key::Key;
 use super::local::Registration;
 use super::mutation::Mutation;
-use super::replica::LOCAL;
+use super::registrations::{ContestedName, Row};
+use super::replica::{LOCAL, Slot};
 use crate::ready::{Ready, Task};
 
 /// Maximum number of losers in a replacing item, whose marker takes one place on the wire. Further
@@ -68,6 +71,38 @@ impl Registry {
             ready.tasks.push(Task::Promoted { key, pid });
         }
         Answer::Done
+    }
+
+    /// Fast path for a new item that lists the only holder of its name. Returns `None` for any other.
+    pub(super) fn succeed(
+        &mut self,
+        slot: Slot,
+        key: &Key,
+        item: &Item,
+        ready: &mut Ready,
+    ) -> Option<()> {
+        let holder = self.claim_of(self.names.single(key)?, key)?;
+        let is_listed = item.supersedes(holder.node, holder.creation, holder.item.stamp);
+        let (previous, old) = (holder.slot, holder.item);
+        let mut losers = old.verdict.iter().flat_map(|verdict| &verdict.losers);
+        let is_disputed = losers.any(|loser| loser.stamp == item.stamp);
+        if !is_listed || is_disputed || old.stamp >= item.stamp || old.pid == item.pid {
+            return None;
+        }
+        let (entry, was) = (self.entry_of(slot, key, item)?, old.pid.clone());
+        ready.names.push(Change::Replaced { entry, was });
+        if previous == LOCAL {
+            self.remove_own(key, Gone::Lost);
+            self.names.remove(key);
+            self.names.insert_single(key, slot);
+            let loss = self.lose(key, old, Some(item.pid.clone()), true);
+            ready.tasks.push(Task::Lost(loss));
+        } else {
+            let (slots, visible) = (vec![previous, slot], Some(Row::new(slot, item)));
+            self.names
+                .set_contested(key, ContestedName { slots, visible });
+        }
+        Some(())
     }
 
     /// The remote registrations of a name, visible or not.
