@@ -38,7 +38,8 @@ defmodule Tiebeam.StateMachine.Core do
 
   @type effect ::
           {:request, id, request, timeout :: non_neg_integer}
-          | {:apply, batch :: non_neg_integer | nil, commands :: binary, callers :: [id]}
+          | {:apply, batch :: non_neg_integer | nil, commands :: binary}
+          | {:acknowledge, callers :: [id]}
           | {:query, id}
           | {:refuse_commands | :refuse_queries, [id], refusal}
           | {:warn | :error, String.t()}
@@ -68,6 +69,7 @@ defmodule Tiebeam.StateMachine.Core do
 
   @type answer ::
           :applied
+          | {:rejected, index :: non_neg_integer, String.t()}
           | {:encoded, state :: binary, digest :: binary}
           | {:restored, reproduced? :: boolean}
           | {:checked, [{index :: non_neg_integer, String.t()}]}
@@ -84,6 +86,7 @@ defmodule Tiebeam.StateMachine.Core do
           reloads: non_neg_integer,
           last_error: String.t() | nil,
           failure: String.t() | nil,
+          has_run: boolean,
           loading: boolean,
           unreadable: boolean,
           serves_local: boolean,
@@ -95,7 +98,10 @@ defmodule Tiebeam.StateMachine.Core do
   @spec new(name :: binary, snapshot_every :: pos_integer, allow_data_loss? :: boolean) :: t
   def new(name, snapshot_every, allow_data_loss?) do
     <<seed::64>> = :crypto.strong_rand_bytes(8)
-    resource = Native.machine_new(name, snapshot_every, allow_data_loss?, seed)
+
+    resource =
+      Native.machine_new(name, Atom.to_string(node()), snapshot_every, allow_data_loss?, seed)
+
     %__MODULE__{resource: resource, origin: System.monotonic_time(:millisecond)}
   end
 

@@ -63,7 +63,7 @@ defmodule Tiebeam.StateMachine.Store do
     do: {{:changed, key, Raft.encode(value), revision}, store}
 
   def event(store, {:tiebeam, _cluster, {:kv, :delete, key, revision}}),
-    do: {if(key == store.prefix <> "reset", do: {:changed, key, nil, revision}), store}
+    do: {{:changed, key, nil, revision}, store}
 
   # The server has crashed, or this node has joined another Raft group or dropped out.
   def event(store, {:tiebeam, _cluster, {:kv, :unwatched, _prefix}}),

@@ -48,7 +48,13 @@ defmodule Tiebeam.Status.Checks do
          do: [:ok]
   end
 
-  defp outcomes(_cluster, observation, check), do: [Native.health_check(observation, check)]
+  defp outcomes(cluster, observation, check) do
+    outcome = Native.health_check(observation, check)
+
+    if outcome == :ok and not Table.Machines.replayed?(cluster),
+      do: [Native.health_check(%{observation | phase: :starting}, check)],
+      else: [outcome]
+  end
 
   defp failing_work(cluster) do
     for {kind, name, _slot, node, _metadata} <- Scan.failing_work(cluster),

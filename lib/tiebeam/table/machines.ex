@@ -10,7 +10,8 @@ defmodule Tiebeam.Table.Machines do
 
   @typedoc """
   `bytes` is the size of the state when it was last encoded or loaded, or 0. `error_at` is in
-  milliseconds since the Unix epoch. `failure` says why the replica needs an operator.
+  milliseconds since the Unix epoch. `failure` says why the replica needs an operator. `has_run?`
+  is whether this replica, or one before a crash, has caught up with the log.
   """
   @type status :: %{
           name: binary,
@@ -20,12 +21,17 @@ defmodule Tiebeam.Table.Machines do
           reloads: non_neg_integer,
           error: String.t() | nil,
           error_at: integer | nil,
-          failure: String.t() | nil
+          failure: String.t() | nil,
+          has_run?: boolean
         }
 
-  @spec new(name :: binary) :: status
-  def new(name) do
-    progress = %{revision: 0, commands: 0, bytes: 0, reloads: 0}
+  @spec new(Tiebeam.name(), process :: GenServer.name(), name :: binary) :: status
+  def new(cluster, process, name) do
+    previous =
+      Table.if_running([], fn -> :ets.lookup(Table.members_of(cluster), {:machine, process}) end)
+
+    has_run? = match?([{_key, {_pid, %{name: ^name, has_run?: true}}}], previous)
+    progress = %{revision: 0, commands: 0, bytes: 0, reloads: 0, has_run?: has_run?}
     Map.merge(progress, %{name: name, error: nil, error_at: nil, failure: nil})
   end
 
@@ -107,6 +113,20 @@ defmodule Tiebeam.Table.Machines do
     do: for(%{failure: text} = status <- statuses(cluster), text != nil, do: {status.name, text})
 
   @doc """
+  Returns false while a replica has yet to replay its log, so that a release which cannot do so stops
+  its rollout. Call it last: after a success, a new replica counts only if it fails.
+  """
+  @spec replayed?(Tiebeam.name()) :: boolean
+  def replayed?(cluster) do
+    members = Table.members_of(cluster)
+    new? = not :ets.member(members, {:machines, :replayed})
+    behind? = &(&1.failure != nil or (new? and lag(Table.raft_of(cluster), &1) > 0))
+
+    Enum.all?(statuses(cluster), &(&1.has_run? or not behind?.(&1))) and
+      :ets.insert(members, {{:machines, :replayed}})
+  end
+
+  @doc """
   Returns one row per machine, sorted by name. Of several replicas, it shows one that has failed,
   or else the least advanced.
   `:lag` is the number of commands in this node's store that the replica has not applied.
@@ -114,7 +134,9 @@ defmodule Tiebeam.Table.Machines do
   @spec list(Tiebeam.name()) :: [map]
   def list(cluster) do
     keys = Table.raft_of(cluster)
-    for status <- statuses(cluster), do: Map.put(status, :lag, lag(keys, status))
+
+    for status <- statuses(cluster),
+        do: status |> Map.delete(:has_run?) |> Map.put(:lag, lag(keys, status))
   end
 
   defp statuses(cluster) do

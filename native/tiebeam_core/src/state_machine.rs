@@ -16,9 +16,13 @@
 //!
 //! # Commands that fail
 //!
-//! The host checks a command before it is logged. One that fails all the same halts the replica,
-//! because skipping it would let the replicas of two releases diverge. A halted replica refuses all
-//! requests, and loads again after a backoff, a snapshot or a reset.
+//! A sender that cannot apply its own logged command withdraws it. Any other replica that cannot
+//! apply a command waits, because skipping it would let the replicas of two releases diverge. Only
+//! the sender acknowledges a batch, once it has applied all of it, so nothing acknowledged is lost.
+//! A replica that has applied a withdrawn batch loads again.
+//!
+//! A replica that has waited in vain halts. It then refuses all requests, and loads again after a
+//! backoff, a withdrawal, a snapshot or a reset.
 //!
 //! # Checkpoints
 //!
@@ -42,11 +46,13 @@
 //! `event` and `effect` define the inputs and outputs, and `keys` what is stored. `replica` joins
 //! the parts: `batches`, `trials` and `queries` hold the callers, `log` tracks the position,
 //! `spacing` and `priority` decide when and by whom a snapshot is written, and `writer` writes it.
+//! `withdrawal` removes a batch that has failed, and `history` undoes its changes to the state.
 
 mod batches;
 mod diagnostic;
 mod effect;
 mod event;
+mod history;
 mod keys;
 mod log;
 mod mutation;
@@ -58,6 +64,7 @@ mod spacing;
 #[cfg(test)]
 mod tests;
 mod trials;
+mod withdrawal;
 mod writer;
 
 pub use effect::{Effect, Question, Refusal, Request};

@@ -51,6 +51,7 @@ struct StatusTerm {
     reloads: u64,
     last_error: Option<String>,
     failure: Option<String>,
+    has_run: bool,
     loading: bool,
     unreadable: bool,
     serves_local: bool,
@@ -61,15 +62,17 @@ struct StatusTerm {
 
 type Stepped<'a> = (Vec<EffectTerm<'a>>, StatusTerm);
 
-/// `machine_new(name, snapshot_every, allow_data_loss?, seed) :: machine`
+/// `machine_new(name, node, snapshot_every, allow_data_loss?, seed) :: machine`
 #[rustler::nif]
 fn machine_new(
     name: Binary<'_>,
+    node: String,
     snapshot_every: u64,
     allow_data_loss: bool,
     seed: u64,
 ) -> ResourceArc<MachineResource> {
     let settings = Settings {
+        node,
         snapshot_every,
         allow_data_loss,
         ..Settings::new(name.as_slice(), Kind::Beam, seed)
@@ -133,6 +136,7 @@ fn step<'a>(
         reloads: status.reloads,
         last_error: status.last_error,
         failure: status.failure,
+        has_run: status.has_run,
         loading: replica.is_loading(),
         unreadable: matches!(replica.refusal(), Some(Refusal::Unreadable)),
         serves_local: replica.serves_local(),

@@ -107,14 +107,15 @@ const BUSY: LeadershipError = LeadershipError::Busy { limit: 1 };
 /// fixed hasher, such as `FxHashSet`, that your own `Serialize` code iterates, or that Elixir
 /// replicas keep as a sorted list: use a `BTreeSet`.
 ///
-/// A command that cannot be decoded is refused with [`LeadershipError::Failed`], and is not logged.
-/// Unlike an Elixir replica, a Rust replica cannot run a command in advance, because it would need
-/// a copy of the state. So **return errors as replies, and do not panic.**
+/// A command that panics or cannot be decoded fails with [`LeadershipError::Failed`], and has no
+/// effect: its sender withdraws it from the log, while other callers wait. After a panic, each
+/// replica rebuilds its state from a copy and the later commands, which takes about as long as a
+/// start. So **return the errors that you expect as replies.**
 ///
-/// A logged command that panics or cannot be decoded halts the replica, and fails its node's health
-/// check. Commands that were in flight fail with [`LeadershipError::Unknown`], and later calls with
-/// [`LeadershipError::Halted`], which names the command. The replica resumes once a release can
-/// apply it, or from another replica's next snapshot.
+/// A replica that cannot apply another's command waits for that withdrawal. After three seconds it
+/// [halts](crate::guide::recovery#a-halted-state-machine), and calls fail with
+/// [`LeadershipError::Halted`]. A node that has just started then fails `/serving` and `/ready`,
+/// which stops its rollout.
 ///
 /// A replica whose process exits [restarts](crate::TaskMember#recovery) from the latest snapshot.
 /// Until then, its calls fail with [`LeadershipError::Ended`].
@@ -281,6 +282,7 @@ impl<M: StateMachine> Child for Spec<M> {
         let node = self.cluster.node();
         let (requests, request_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
         let settings = Settings {
+            node: node.name().to_string(),
             snapshot_every: self.snapshot_interval,
             allow_data_loss: self.allows_data_loss,
             ..Settings::new(&self.name, Kind::Rust, rand::random())

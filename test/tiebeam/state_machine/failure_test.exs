@@ -1,4 +1,4 @@
-# A command that fails harms only its caller or, once it is logged, only its machine.
+# A command that fails harms only its caller or, if its sender is gone, only its machine.
 defmodule Tiebeam.StateMachine.FailureTest do
   use ExUnit.Case
 
@@ -24,6 +24,12 @@ defmodule Tiebeam.StateMachine.FailureTest do
     def handle_command(:exit, _stock), do: exit(:normal)
     def handle_command(:no_reply, stock), do: stock
 
+    # Only the replica with this name has the clause.
+    def handle_command({:only_on, name}, stock) do
+      {:registered_name, ^name} = Process.info(self(), :registered_name)
+      {:reply, :ok, stock + 100}
+    end
+
     def handle_command(:clear, _stock),
       do: {:reply, :persistent_term.get({__MODULE__, :fixed}), 0}
 
@@ -43,42 +49,63 @@ defmodule Tiebeam.StateMachine.FailureTest do
 
   defp failure, do: Replicas.status(@cluster, "stock").failure
 
-  defp healthy? do
+  defp healthy?, do: passes?("health")
+
+  defp passes?(path) do
     options = Tiebeam.Plug.Health.init(cluster: @cluster)
-    elem(Tiebeam.Plug.Health.answer(options, ["health"]), 0) == 200
+    elem(Tiebeam.Plug.Health.answer(options, [path]), 0) == 200
   end
 
-  # A replica that has long been the only sender checks commands without a read.
-  for sent <- [1, 120] do
-    test "a failing command is refused and not logged, after #{sent} commands" do
-      start()
-      for _ <- 1..unquote(sent), do: {:ok, :ok} = Stock.command({:add, 1}, 30_000)
+  defp log(commands) do
+    batch = :erlang.term_to_binary(commands)
+    {:ok, revision} = KV.put(@cluster, "tiebeam/machine/stock/c/0/0", batch, timeout: 30_000)
+    revision
+  end
 
-      for command <- [{:add, "7"}, :unknown, :throw, :exit, :no_reply, {:raise, <<255>>}] do
-        assert {:error, {:failed, text}} = Stock.command(command, 30_000)
-        assert text =~ inspect(command) and String.valid?(text)
-      end
+  # Ends the wait for a withdrawal.
+  defp await_halt(replica) do
+    eventually(fn ->
+      Replicas.advance(replica, 1_000)
+      failure()
+    end)
+  end
 
-      assert {:error, {:failed, _text}} = Stock.command({:set, :atomics.new(1, [])})
-      assert StateMachine.info(Stock).commands == unquote(sent)
-      assert Stock.query(:count) == {:ok, unquote(sent)}
+  test "a failing command is refused and not logged" do
+    start()
+    {:ok, :ok} = Stock.command({:add, 1}, 30_000)
+
+    for command <- [{:add, "7"}, :unknown, :throw, :exit, :no_reply, {:raise, <<255>>}] do
+      assert {:error, {:failed, text}} = Stock.command(command, 30_000)
+      assert text =~ inspect(command) and String.valid?(text)
     end
 
-    test "concurrent commands are checked after each other, after #{sent} commands" do
-      start()
-      for _ <- 1..unquote(sent), do: {:ok, :ok} = Stock.command({:set, 5}, 30_000)
-      tasks = for _ <- 1..40, do: Task.async(Stock, :command, [:take, 30_000])
+    assert {:error, {:failed, _text}} = Stock.command({:set, :atomics.new(1, [])})
+    assert {:ok, [_batch]} = KV.list(@cluster, "tiebeam/machine/stock/")
+    assert Stock.query(:count) == {:ok, 1}
+  end
+
+  test "commands that fail only after each other fail only their callers" do
+    replicas = [start(snapshot_every: 7), start(snapshot_every: 7, process: :other)]
+    send = &StateMachine.command(Enum.at(replicas, rem(&1, 2)), &2, 30_000)
+
+    for _round <- 1..5 do
+      {:ok, :ok} = Stock.command({:set, 5}, 30_000)
+      takes = for caller <- 1..20, do: Task.async(fn -> send.(caller, :take) end)
+      others = for caller <- 1..20, do: Task.async(fn -> send.(caller, {:add, 0}) end)
 
       {taken, refused} =
-        tasks |> Task.await_many(60_000) |> Enum.split_with(&match?({:ok, _}, &1))
+        takes |> Task.await_many(60_000) |> Enum.split_with(&match?({:ok, _}, &1))
 
       assert Enum.sort(taken) == for(left <- 0..4, do: {:ok, left})
       assert Enum.all?(refused, &match?({:error, {:failed, _}}, &1))
-      assert Stock.query(:count) == {:ok, 0}
+      assert Enum.uniq(Task.await_many(others, 60_000)) == [{:ok, :ok}]
     end
+
+    for replica <- replicas, do: assert(StateMachine.query(replica, :count) == {:ok, 0})
+    assert %{reloads: 0, failure: nil} = Replicas.status(@cluster, "stock")
   end
 
-  test "a lagging replica checks a command on the current state" do
+  test "a command of a lagging replica passes or fails on the current state" do
     [lagging, other] = [start(), start(process: :other)]
 
     for {stock, expected} <- [{2, :ok}, {0, :error}] do
@@ -102,14 +129,54 @@ defmodule Tiebeam.StateMachine.FailureTest do
     assert Enum.sort(replies) == for(left <- 0..399, do: {:ok, {:ok, left}})
   end
 
-  test "a logged command halts the machine until its code can apply it" do
+  test "a replica that has applied a withdrawn command reloads" do
+    [strict, lenient] = [start(), start(process: :lenient)]
+    log([{:only_on, :lenient}])
+    assert StateMachine.query(lenient, :count, 30_000) == {:ok, 100}
+    waiting = Task.async(StateMachine, :query, [strict, :count, 30_000])
+
+    text =
+      ExUnit.CaptureLog.capture_log(fn ->
+        {:ok, _revision} = KV.delete(@cluster, "tiebeam/machine/stock/c/0/0", timeout: 30_000)
+        assert StateMachine.query(lenient, :count, 30_000) == {:ok, 0}
+      end)
+
+    assert text =~ "which were then withdrawn"
+    assert Task.await(waiting, 30_000) == {:ok, 0}
+  end
+
+  test "only a replica that has never run keeps its node from serving" do
     replica = start()
-    batch = :erlang.term_to_binary([{:add, 1}, :clear, {:add, 2}])
-    {:ok, _revision} = KV.put(@cluster, "tiebeam/machine/stock/c/0/0", batch, timeout: 30_000)
+    {:ok, 0} = Stock.query(:count, 30_000)
+    eventually(fn -> passes?("serving") and passes?("ready") end)
+    log([:clear])
+    await_halt(replica)
+    assert passes?("serving") and passes?("ready")
+
+    stop_supervised!(Stock)
+    eventually(fn -> not :ets.member(Tiebeam.Table.members_of(@cluster), {:machine, Stock}) end)
+    await_halt(start())
+    refute passes?("serving") or passes?("ready")
+
+    {:ok, _revision} = KV.delete(@cluster, "tiebeam/machine/stock/c/0/0", timeout: 30_000)
+    eventually(fn -> passes?("serving") and healthy?() end)
+  end
+
+  test "a node does not serve before its replica has replayed the log" do
+    log([:clear])
+    start()
+    refute passes?("serving") or passes?("ready")
+  end
+
+  test "another's command halts the machine until its code can apply it" do
+    replica = start()
+    revision = log([{:add, 1}, :clear, {:add, 2}])
+    await_halt(replica)
 
     assert_halted = fn ->
       assert {:error, {:halted, text}} = Stock.query(:count, 30_000)
       assert text =~ "the command :clear"
+      assert text =~ "`tiebeam withdraw #{node()} #{revision} 1`"
       assert Stock.query(:count, consistency: :local) == {:error, {:halted, text}}
       assert Stock.command({:add, 100}) == {:error, {:halted, text}}
       eventually(fn -> (failure() || "") =~ "the command :clear" end)
@@ -120,6 +187,7 @@ defmodule Tiebeam.StateMachine.FailureTest do
     assert Process.alive?(replica)
     stop_supervised!(Stock)
     replica = start()
+    await_halt(replica)
     assert_halted.()
 
     :persistent_term.put({Stock, :fixed}, true)

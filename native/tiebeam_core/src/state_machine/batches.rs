@@ -1,11 +1,11 @@
 //! Batches the commands of local callers, and holds the callers until their replies.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::effect::{Effects, Refusal, Request};
-use super::keys::{Commands, Keys};
+use super::keys::{Batch, Commands, Keys};
 use super::settings::{MAX_COMMAND_BYTES, MAX_QUEUED_COMMANDS};
 use crate::raft::fsm::Expect;
 use crate::time::Instant;
@@ -15,6 +15,10 @@ const MAX_IN_FLIGHT: usize = 4;
 
 /// Maximum number of commands in a batch.
 const MAX_BATCH: usize = 1024;
+
+/// Maximum number of batches that the replica remembers as its own, because their writes may still
+/// succeed. It forgets the oldest.
+const MAX_UNACKNOWLEDGED: usize = 1024;
 
 /// Maximum size of the commands that wait for a batch, in bytes.
 pub(super) const MAX_QUEUED_BYTES: usize = 16 * 1024 * 1024;
@@ -26,6 +30,10 @@ pub(super) struct Command<C> {
     pub(super) deadline: Instant,
     /// Whether a failed check refuses the command. Otherwise the state may have been stale.
     pub(super) is_check_final: bool,
+}
+
+pub(super) fn callers<C>(commands: impl IntoIterator<Item = Command<C>>) -> Vec<C> {
+    commands.into_iter().map(|command| command.caller).collect()
 }
 
 /// A batch that the host has yet to check.
@@ -43,6 +51,9 @@ pub(super) struct Batches<C> {
     client: u64,
     next: u64,
     queue: VecDeque<Command<C>>,
+    /// The parts of withdrawn batches. No new command joins them, so that a stream of failing
+    /// commands cannot starve them.
+    retries: VecDeque<Vec<Command<C>>>,
     /// The commands that wait for a linearizable read, by id.
     deferred: BTreeMap<u64, Command<C>>,
     last_deferred: u64,
@@ -50,8 +61,10 @@ pub(super) struct Batches<C> {
     queued_bytes: usize,
     /// The keys of the batches in flight, by request.
     in_flight: BTreeMap<u64, Vec<u8>>,
-    /// The number of each batch whose callers have no reply, and those callers, by its key.
-    callers: BTreeMap<Vec<u8>, (u64, Vec<C>)>,
+    /// The number of each batch whose callers have no reply, and its commands, by its key.
+    sent: BTreeMap<Vec<u8>, (u64, Vec<Command<C>>)>,
+    /// The keys of the batches that this replica has sent and never applied.
+    unacknowledged: BTreeSet<Vec<u8>>,
 }
 
 impl<C> Batches<C> {
@@ -60,11 +73,13 @@ impl<C> Batches<C> {
             client,
             next: 0,
             queue: VecDeque::new(),
+            retries: VecDeque::new(),
             deferred: BTreeMap::new(),
             last_deferred: 0,
             queued_bytes: 0,
             in_flight: BTreeMap::new(),
-            callers: BTreeMap::new(),
+            sent: BTreeMap::new(),
+            unacknowledged: BTreeSet::new(),
         }
     }
 
@@ -76,6 +91,13 @@ impl<C> Batches<C> {
     pub(super) fn enqueue(&mut self, command: Command<C>) {
         self.queued_bytes += command.bytes.len();
         self.queue.push_back(command);
+    }
+
+    /// Queues a part of a withdrawn batch, which is sent before all new commands.
+    pub(super) fn retry(&mut self, commands: Vec<Command<C>>) {
+        if !commands.is_empty() {
+            self.retries.push_back(commands);
+        }
     }
 
     /// Sets a command aside, and returns its id.
@@ -93,7 +115,7 @@ impl<C> Batches<C> {
     }
 
     pub(super) fn has_queued(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() || !self.retries.is_empty()
     }
 
     pub(super) fn is_saturated(&self) -> bool {
@@ -120,19 +142,35 @@ impl<C> Batches<C> {
         };
         let request = effects.request(put, deadline.since(batch.taken_at));
         self.in_flight.insert(request, key.clone());
-        let callers = commands.into_iter().map(|command| command.caller);
-        self.callers.insert(key, (batch.number, callers.collect()));
+        self.unacknowledged.insert(key.clone());
+        if self.unacknowledged.len() > MAX_UNACKNOWLEDGED {
+            self.unacknowledged.pop_first();
+        }
+        self.sent.insert(key, (batch.number, commands));
     }
 
-    /// Takes the next batch from the queue, if the limits allow one more in flight.
+    /// Takes the next batch, if the limits allow one more in flight.
     pub(super) fn take_batch<Q, E>(
         &mut self,
         now: Instant,
         effects: &mut Effects<C, Q, E>,
     ) -> Option<Unsent<C>> {
-        if self.is_saturated() {
-            return None;
+        while self.has_queued() && !self.is_saturated() {
+            let mut commands = self.retries.pop_front().unwrap_or_else(|| self.dequeue());
+            expire(&mut commands, now, effects);
+            if !commands.is_empty() {
+                self.next += 1;
+                return Some(Unsent {
+                    number: self.next - 1,
+                    commands,
+                    taken_at: now,
+                });
+            }
         }
+        None
+    }
+
+    fn dequeue(&mut self) -> Vec<Command<C>> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(command) = self.queue.pop_front() {
@@ -141,28 +179,37 @@ impl<C> Batches<C> {
                 self.queue.push_front(command);
                 break;
             }
-            self.queued_bytes -= size;
-            let deadline = command.deadline;
-            if deadline <= now {
-                effects.refuse_commands(vec![command.caller], Refusal::Expired { deadline });
-            } else {
-                bytes += size;
-                batch.push(command);
-            }
+            bytes += size;
+            batch.push(command);
         }
-        (!batch.is_empty()).then(|| {
-            self.next += 1;
-            Unsent {
-                number: self.next - 1,
-                commands: batch,
-                taken_at: now,
-            }
-        })
+        self.queued_bytes -= bytes;
+        batch
+    }
+
+    /// Refuses the queued commands whose deadlines have passed.
+    pub(super) fn expire_queued<Q, E>(&mut self, now: Instant, effects: &mut Effects<C, Q, E>) {
+        let mut queue = Vec::from(core::mem::take(&mut self.queue));
+        self.queued_bytes -= expire(&mut queue, now, effects);
+        self.queue = queue.into();
+        for commands in &mut self.retries {
+            expire(commands, now, effects);
+        }
     }
 
     /// The numbers of the batches that were sent and are not yet applied, in order.
     pub(super) fn unapplied(&self) -> Vec<u64> {
-        self.callers.values().map(|(number, _)| *number).collect()
+        self.sent.values().map(|(number, _)| *number).collect()
+    }
+
+    /// The number of a batch, if its callers wait here and no operator has withdrawn a part of it.
+    pub(super) fn number(&self, batch: &Batch) -> Option<u64> {
+        let (number, commands) = self.sent.get(&batch.key)?;
+        (commands.len() as u64 == batch.commands.count()).then_some(*number)
+    }
+
+    /// Whether this replica has sent a batch and never applied it, so that no caller has its reply.
+    pub(super) fn may_withdraw(&self, key: &[u8]) -> bool {
+        self.unacknowledged.contains(key)
     }
 
     pub(super) fn is_in_flight(&self, key: &[u8]) -> bool {
@@ -174,31 +221,55 @@ impl<C> Batches<C> {
         self.in_flight.remove(&request)
     }
 
-    /// Takes the number of a batch, and its callers in the order of its commands.
-    pub(super) fn take_callers(&mut self, key: &[u8]) -> Option<(u64, Vec<C>)> {
-        self.callers.remove(key)
+    /// Takes the commands of a batch whose callers wait here.
+    pub(super) fn take_commands(&mut self, key: &[u8]) -> Vec<Command<C>> {
+        self.sent.remove(key).map_or_else(Vec::new, |(_, it)| it)
     }
 
-    /// Takes the callers of the batches whose writes have ended.
-    pub(super) fn take_completed(&mut self) -> Vec<C> {
-        let is_completed = |key: &Vec<u8>, _: &mut _| self.in_flight.values().all(|it| it != key);
-        let completed = self.callers.extract_if(.., is_completed);
-        completed.flat_map(|(_, (_, callers))| callers).collect()
+    /// Takes the callers of an applied batch, which can then never be withdrawn.
+    pub(super) fn acknowledge(&mut self, key: &[u8]) -> Vec<C> {
+        self.unacknowledged.remove(key);
+        callers(self.take_commands(key))
+    }
+
+    /// Takes the callers of the batches whose writes have ended. With a time, only of those whose
+    /// deadlines have passed by then.
+    pub(super) fn take_completed(&mut self, expired_by: Option<Instant>) -> Vec<C> {
+        let completed = self.sent.extract_if(.., |key, (_, commands)| {
+            self.in_flight.values().all(|it| it != key)
+                && expired_by.is_none_or(|now| commands.iter().all(|it| it.deadline <= now))
+        });
+        callers(completed.flat_map(|(_, (_, commands))| commands))
     }
 
     /// Takes the callers of all batches that were sent.
     pub(super) fn take_sent(&mut self) -> Vec<C> {
-        let callers = core::mem::take(&mut self.callers);
-        callers.into_values().flat_map(|(_, it)| it).collect()
+        let sent = core::mem::take(&mut self.sent);
+        callers(sent.into_values().flat_map(|(_, commands)| commands))
     }
 
     pub(super) fn take_queued(&mut self) -> Vec<C> {
         self.queued_bytes -= self.queue.iter().map(|it| it.bytes.len()).sum::<usize>();
-        self.queue.drain(..).map(|it| it.caller).collect()
+        callers(self.retries.drain(..).flatten().chain(self.queue.drain(..)))
     }
 
     /// Stops awaiting the replies to the writes in flight.
     pub(super) fn forget_requests(&mut self) {
         self.in_flight.clear();
     }
+}
+
+/// Refuses the commands whose deadlines have passed, and returns their size.
+fn expire<C, Q, E>(
+    commands: &mut Vec<Command<C>>,
+    now: Instant,
+    effects: &mut Effects<C, Q, E>,
+) -> usize {
+    let mut bytes = 0;
+    for command in commands.extract_if(.., |it| it.deadline <= now) {
+        let deadline = command.deadline;
+        bytes += command.bytes.len();
+        effects.refuse_commands(vec![command.caller], Refusal::Expired { deadline });
+    }
+    bytes
 }

@@ -23,8 +23,10 @@ pub(super) enum Diagnostic {
     Lossy,
     /// The replica cannot load the snapshot, for this reason.
     Unreadable(String),
-    /// The batch at this revision cannot be applied, for this reason.
-    Halted(u64, String),
+    /// The command at this revision and index cannot be applied, for this reason.
+    Halted(u64, usize, String),
+    /// The replica had applied the batch at this revision, which was then withdrawn.
+    Withdrawn(u64),
     /// The state cannot be encoded, for this reason.
     Unencodable(String),
     /// The state has this size, which is too large for a snapshot.
@@ -73,10 +75,17 @@ impl Diagnostic {
                  rejects requests until it can load a later one, so deploy a release that can read \
                  the state, or restore a backup"
             ),
-            Self::Halted(revision, reason) => format!(
-                "state machine {name} has halted at revision {revision}: {reason}; deploy a release \
-                 that can apply this command, as \"A halted state machine\" in the Recovery guide \
-                 describes"
+            // The reason comes last, because the status truncates long errors.
+            Self::Halted(revision, index, reason) => format!(
+                "state machine {name} has halted at revision {revision}: if any release has applied \
+                 this command, deploy or roll back to it; otherwise run `tiebeam withdraw {} \
+                 {revision} {index}`; {reason}",
+                settings.node
+            ),
+            Self::Withdrawn(revision) => format!(
+                "state machine {name} reloads, because this replica has applied the commands at \
+                 revision {revision}, which were then withdrawn; unless a deploy is under way, check \
+                 that all nodes run the same code"
             ),
             Self::Unencodable(reason) => format!(
                 "state machine {name} gets no snapshot: {reason}; it keeps its commands, and rejects \
@@ -101,7 +110,7 @@ impl Diagnostic {
             | Self::Unencodable(_)
             | Self::Oversized(_) => true,
             Self::Lossy => !settings.allow_data_loss,
-            Self::UnexpectedSnapshot(_) | Self::WriteFailed(_) => false,
+            Self::UnexpectedSnapshot(_) | Self::Withdrawn(_) | Self::WriteFailed(_) => false,
         }
     }
 }

@@ -22,17 +22,17 @@ pub enum Effect<C, Q, E> {
         /// Its timeout.
         timeout: Duration,
     },
-    /// Apply a batch to the state, and answer [`Applied`](super::Answer::Applied). If a command
-    /// fails, answer [`Failed`](super::Answer::Failed) with a text that names it. The remaining
-    /// callers then get [`Refusal::Unknown`], because their commands stay in the log.
+    /// Apply a batch to the state. Answer [`Applied`](super::Answer::Applied), or
+    /// [`Rejected`](super::Answer::Rejected) if a command fails.
     Apply {
-        /// The number that [`Question::Check`] gave the batch, if callers wait here.
+        /// The number that [`Question::Check`] gave the batch, if callers wait here. Keep the
+        /// replies then.
         batch: Option<u64>,
         /// The commands.
         commands: Commands,
-        /// Who gets the replies, in the order of the commands. Empty if no caller waits here.
-        callers: Vec<C>,
     },
+    /// Give these callers the replies of the last batch, in order.
+    Acknowledge(Vec<C>),
     /// Run a query on the state as it is now.
     Query(Q),
     /// Fail these commands.
@@ -115,7 +115,7 @@ pub enum Refusal<E> {
     Restoring,
     /// The replica cannot load the latest snapshot.
     Unreadable,
-    /// The command has failed its check, for this reason. It was not logged.
+    /// The command has failed, for this reason. It was not logged, or has been withdrawn.
     Failed(String),
     /// The replica cannot apply a logged command, which this text names.
     Halted(String),
@@ -138,8 +138,8 @@ pub enum Question {
     Encode,
     /// Find the commands that would fail, without changing the state. `Checked`.
     ///
-    /// Each follows the earlier ones that pass. The preceding batches may or may not be written, so
-    /// a command must pass both after them and without them.
+    /// Each follows the earlier ones that pass, and the preceding batches if the host still has
+    /// their result. A failure that the host misses costs a withdrawal.
     Check {
         /// The number of the batch that the passing commands will form.
         batch: u64,

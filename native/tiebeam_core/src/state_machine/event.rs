@@ -97,6 +97,9 @@ pub enum Answer {
     },
     /// The host has applied the batch.
     Applied,
+    /// The command at this index of the batch has failed, with a text that names it. A BEAM host
+    /// keeps the state from before the batch, and a Rust host may have changed it in any way.
+    Rejected(usize, String),
     /// The indexes of the commands that fail, in ascending order, and the reasons.
     Checked(Vec<(usize, String)>),
     /// The size in the external term format, which need not be canonical. `None` if the host cannot
@@ -109,6 +112,6 @@ pub enum Answer {
         /// Whether any member is a BEAM node.
         has_beam: bool,
     },
-    /// The state cannot be encoded or restored, or the batch not applied, for this reason.
+    /// The state cannot be encoded or restored, for this reason.
     Failed(String),
 }

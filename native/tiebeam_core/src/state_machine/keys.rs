@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `tiebeam/machine/NAME/c/CLIENT/NUMBER` | a batch: a binary that encodes a list of commands |
 //! | `tiebeam/machine/NAME/snapshot` | `{1, Revision, Count, Id, Parts, Bytes, Digest}`, or `{2}` for no snapshot: a restore has fenced the writers that expect the key to be absent |
-//! | `tiebeam/machine/NAME/reset` | `restoring` while a restore writes the other keys, and otherwise anything. Any change makes the replicas reload. The cluster reports its deletion after a forced recovery |
+//! | `tiebeam/machine/NAME/reset` | `restoring` while a restore writes the other keys, and otherwise anything. Any change makes the replicas reload, except the binary `withdrawn after REVISION`, which names the key's previous revision. The cluster reports its deletion after a forced recovery |
 //! | `tiebeam/snapshot/NAME/ID/PART` | a binary with one chunk of a snapshot's state |
 
 use alloc::format;
@@ -32,6 +32,9 @@ const SMALL_ATOM_UTF8: u8 = 119;
 
 /// The start of a snapshot's value: a tuple of seven, and the format 1.
 const SNAPSHOT: &[u8] = &[VERSION, SMALL_TUPLE, 7, SMALL_INTEGER, 1];
+
+/// The start of the value of `reset` after a withdrawal.
+const WITHDRAWN: &str = "withdrawn after ";
 
 /// An MD5 digest. It detects accidental differences, not tampering.
 pub type Digest = [u8; 16];
@@ -137,6 +140,8 @@ impl Snapshot {
 #[derive(Debug, Clone)]
 pub(super) enum Record {
     Batch(Batch),
+    /// The batch with this key was withdrawn, or a snapshot covers it.
+    Deleted(Vec<u8>),
     Snapshot(Snapshot),
     /// There is no snapshot, although the key exists.
     NoSnapshot,
@@ -145,6 +150,10 @@ pub(super) enum Record {
     /// A restore or a forced recovery has replaced the history, or a restore has begun to.
     Reset {
         is_restoring: bool,
+    },
+    /// A withdrawal has written the key `reset`, which had this revision before.
+    Withdrawal {
+        after: u64,
     },
 }
 
@@ -155,6 +164,7 @@ pub(super) struct Keys {
     pub(super) machine: Vec<u8>,
     pub(super) batches: Vec<u8>,
     pub(super) snapshot: Vec<u8>,
+    pub(super) reset: Vec<u8>,
     /// The prefix of the chunks of all snapshots.
     pub(super) chunks: Vec<u8>,
 }
@@ -167,6 +177,7 @@ impl Keys {
             machine: key("tiebeam/machine/", "/"),
             batches: key("tiebeam/machine/", "/c/"),
             snapshot: key("tiebeam/machine/", "/snapshot"),
+            reset: key("tiebeam/machine/", "/reset"),
             chunks: key("tiebeam/snapshot/", "/"),
         }
     }
@@ -193,8 +204,11 @@ impl Keys {
         revision: u64,
     ) -> Option<Record> {
         match (key.strip_prefix(&self.machine[..])?, value) {
-            (b"reset", value) => Some(Record::Reset {
-                is_restoring: value.as_deref().and_then(as_atom) == Some(b"restoring"),
+            (b"reset", value) => Some(match value.as_deref().and_then(as_withdrawal) {
+                Some(after) => Record::Withdrawal { after },
+                None => Record::Reset {
+                    is_restoring: value.as_deref().and_then(as_atom) == Some(b"restoring"),
+                },
             }),
             (b"snapshot", Some(value)) if *value == *NO_SNAPSHOT => Some(Record::NoSnapshot),
             (b"snapshot", Some(value)) => {
@@ -208,9 +222,20 @@ impl Keys {
                     commands: Commands { value },
                 }))
             }
+            ([b'c', b'/', ..], None) => Some(Record::Deleted(key)),
             _ => None,
         }
     }
+}
+
+/// The value of `reset` after a withdrawal, given the key's previous revision.
+pub(super) fn withdrawal(after: u64) -> Arc<[u8]> {
+    binary(format!("{WITHDRAWN}{after}").as_bytes())
+}
+
+fn as_withdrawal(value: &[u8]) -> Option<u64> {
+    let text = str::from_utf8(as_binary(value)?).ok()?;
+    text.strip_prefix(WITHDRAWN)?.parse().ok()
 }
 
 /// Encodes a binary as a value.

@@ -26,6 +26,12 @@ pub enum Mutation {
     WritesLossy,
     /// A linearizable query reads the local state.
     QueriesLocally,
+    /// A replica withdraws a batch that another has sent.
+    WithdrawsForeign,
+    /// A replica keeps the effect of a batch that was withdrawn.
+    IgnoresWithdrawals,
+    /// A sender reports a withdrawal although a snapshot with that batch may still be committed.
+    IgnoresWriters,
 }
 
 /// The disabled rule, if any.

@@ -13,7 +13,7 @@ use super::keys::Keys;
 use crate::raft::group::Read;
 use crate::time::Instant;
 
-/// Maximum number of queries that wait for their read to begin, and of reads in flight.
+/// Maximum number of queries that wait before or after their read, and of reads in flight.
 pub(super) const MAX_WAITING: usize = 65_536;
 
 #[derive(Debug)]
@@ -40,8 +40,8 @@ pub(super) struct Queries<Q> {
     reading: BTreeMap<u64, Vec<Query<Q>>>,
     /// The request of the linearizable read.
     linear: Option<u64>,
-    /// Those that may run once the replica has applied what it knows of.
-    ready: Vec<Query<Q>>,
+    /// Those that may run once the replica has passed a revision, with that revision.
+    ready: Vec<(u64, Query<Q>)>,
     /// No query that shares a read expires earlier.
     expiry: Option<Instant>,
 }
@@ -60,7 +60,8 @@ impl<Q> Queries<Q> {
 
     /// Returns the waiter if too many wait.
     pub(super) fn add(&mut self, query: Query<Q>) -> Result<(), Waiter<Q>> {
-        if self.arrived.len() + self.next.len() + self.reading.len() >= MAX_WAITING {
+        let waiting = self.arrived.len() + self.next.len() + self.ready.len();
+        if waiting + self.reading.len() >= MAX_WAITING {
             return Err(query.waiter);
         }
         self.arrived.push(query);
@@ -68,9 +69,9 @@ impl<Q> Queries<Q> {
     }
 
     /// Lets the local queries run without a read.
-    pub(super) fn admit_local(&mut self) {
+    pub(super) fn admit_local(&mut self, floor: u64) {
         let local = self.arrived.extract_if(.., |it| it.read == Read::Local);
-        self.ready.extend(local);
+        self.ready.extend(local.map(|query| (floor, query)));
     }
 
     pub(super) fn has_arrived(&self) -> bool {
@@ -145,9 +146,9 @@ impl<Q> Queries<Q> {
         self.reading.remove(&request).unwrap_or_default()
     }
 
-    pub(super) fn read_succeeded(&mut self, request: u64) {
+    pub(super) fn read_succeeded(&mut self, request: u64, floor: u64) {
         let queries = self.complete(request);
-        self.ready.extend(queries);
+        self.ready.extend(queries.into_iter().map(|it| (floor, it)));
     }
 
     pub(super) fn read_failed(&mut self, request: u64) -> Vec<Waiter<Q>> {
@@ -156,7 +157,7 @@ impl<Q> Queries<Q> {
 
     /// Starts all queries over, because the replica may continue in another history.
     pub(super) fn restart(&mut self) {
-        self.arrived.append(&mut self.ready);
+        self.arrived.extend(self.ready.drain(..).map(|(_, it)| it));
         self.arrived.append(&mut self.next);
         let reading = take(&mut self.reading);
         self.arrived.extend(reading.into_values().flatten());
@@ -164,8 +165,17 @@ impl<Q> Queries<Q> {
         self.expiry = None;
     }
 
-    pub(super) fn take_ready(&mut self) -> Vec<Waiter<Q>> {
-        unwrap(take(&mut self.ready))
+    /// Takes the queries that may run, given the revision at which the replica waits, if any.
+    pub(super) fn take_ready(&mut self, waits_at: Option<u64>) -> Vec<Waiter<Q>> {
+        let is_passed = |(floor, _): &mut (u64, _)| waits_at.is_none_or(|at| *floor < at);
+        let ready = self.ready.extract_if(.., is_passed);
+        ready.map(|(_, query)| query.waiter).collect()
+    }
+
+    /// Takes the queries that have expired after their read.
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<Query<Q>> {
+        let overdue = self.ready.extract_if(.., |(_, it)| it.deadline <= now);
+        overdue.map(|(_, query)| query).collect()
     }
 
     pub(super) fn take_arrived(&mut self) -> Vec<Waiter<Q>> {

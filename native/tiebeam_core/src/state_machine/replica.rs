@@ -1,22 +1,26 @@
 //! One node's replica. This file dispatches its inputs: `load` starts from the stored keys, `apply`
-//! follows their changes, `commands` decides what is logged, and `snapshots` when to write the state.
+//! follows their changes, `failures` handles a batch that fails, `commands` decides what is logged,
+//! and `snapshots` when to write the state.
 
 mod apply;
 mod commands;
+mod failures;
 mod load;
 mod snapshots;
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt::Display;
+use core::mem::take;
 
-use super::batches::{Batches, Command, Unsent};
+use super::batches::{Batches, Command, Unsent, callers};
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::effect::{Effect, Effects, Question, Refusal, Request};
 use super::event::{Answer, Event, Failure, Reply};
-use super::keys::{Digest, Keys, Record};
+use super::history::History;
+use super::keys::{Batch, Digest, Keys, Record};
 use super::log::Log;
 use super::mutation::{Mutation, Mutations};
 use super::priority::Priority;
@@ -24,11 +28,13 @@ use super::queries::{MAX_WAITING, Queries, Query, Waiter};
 use super::settings::Settings;
 use super::spacing::Spacing;
 use super::trials::Trials;
+use super::withdrawal::Withdrawal;
 use super::writer::{Draft, Writer};
 use crate::raft::group::Read;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
-use apply::{Applying, Pass};
+use apply::Pass;
+use failures::Blocked;
 use load::Load;
 
 /// The timeout of the requests for which no caller waits.
@@ -53,6 +59,9 @@ pub struct Status {
     pub last_error: Option<String>,
     /// Why the replica needs an operator: it has halted, or cannot load or encode its state.
     pub failure: Option<String>,
+    /// Whether the replica has caught up with the log since its start. Until then, its release may
+    /// be unable to replay it.
+    pub has_run: bool,
 }
 
 /// How a replica relates to the stored keys.
@@ -72,7 +81,9 @@ enum Asked<C> {
     Observation,
     /// The state at a checkpoint.
     Checkpoint,
-    Apply(Applying),
+    Apply(Batch),
+    /// A step that rebuilds the state after a failed batch.
+    Rewind,
     Check(Unsent<C>),
     /// The estimated size of an oversized state.
     Estimate,
@@ -102,14 +113,19 @@ pub struct Replica<C, Q, E> {
     phase: Phase,
     /// The revision after which the watch reports changes.
     since: u64,
+    /// The revision of its last change.
+    newest: u64,
+    /// The revision of the key `reset`, unless a load is due.
+    reset_at: u64,
     loads: u64,
     failed_loads: u32,
     /// Why the replica refuses all requests until its next load.
     refusal: Option<Refusal<E>>,
     /// Why it has halted or could not load. This outlasts the attempts that fail again.
     failure: Option<String>,
-    /// The number of halts in a row, and when to replay the log after the last.
+    /// The number of halts in a row, the revision of the last, and when to replay the log after it.
     halts: u32,
+    halted_at: u64,
     replay_at: Option<Instant>,
     /// Whether the state may lack commands that were acknowledged on this node.
     is_catching_up: bool,
@@ -117,6 +133,9 @@ pub struct Replica<C, Q, E> {
     has_new_server: bool,
     /// The read that ends the catching up, unless a query's does.
     probe: Option<u64>,
+    /// No command that was acknowledged on this node has a later revision, once caught up.
+    floor: u64,
+    has_run: bool,
 
     log: Log,
     /// The changes that wait for a reply from the cluster, with their revisions.
@@ -126,8 +145,12 @@ pub struct Replica<C, Q, E> {
     barrier: Option<u64>,
     pass: Option<Pass>,
     batches: Batches<C>,
-    /// How many of the last applied batches were this replica's.
-    own_batches: u32,
+    /// The revisions of the batches that no snapshot covers, by key. Deleting one withdraws it.
+    uncovered: BTreeMap<Vec<u8>, u64>,
+    blocked: Option<Blocked>,
+    withdrawals: Vec<Withdrawal<C>>,
+    /// `None` on the BEAM, where a failed command leaves the state unchanged.
+    history: Option<History>,
     trials: Trials<C>,
     queries: Queries<Q>,
 
@@ -166,22 +189,30 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             diagnostics: Diagnostics::default(),
             phase: Phase::Detached(Instant::ZERO),
             since: 0,
+            newest: 0,
+            reset_at: 0,
             loads: 0,
             failed_loads: 0,
             refusal: None,
             failure: None,
             halts: 0,
+            halted_at: 0,
             replay_at: None,
             is_catching_up: true,
             has_new_server: false,
             probe: None,
+            floor: 0,
+            has_run: false,
             log: Log::new(&settings, None),
             received: Vec::new(),
             needs_barrier: false,
             barrier: None,
             pass: None,
             batches: Batches::new(random.bits()),
-            own_batches: 0,
+            uncovered: BTreeMap::new(),
+            blocked: None,
+            withdrawals: Vec::new(),
+            history: None,
             trials: Trials::new(),
             queries: Queries::new(),
             initial: None,
@@ -249,6 +280,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 .into_iter()
                 .chain(self.takeover)
                 .chain(self.replay_at)
+                .chain(self.next_retry())
                 .chain(self.trials.deadline())
                 .min(),
         }
@@ -265,6 +297,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             reloads: self.loads.saturating_sub(1),
             last_error: self.diagnostics.last.clone(),
             failure: self.failure.as_ref().or(self.unencodable.as_ref()).cloned(),
+            has_run: self.has_run,
         }
     }
 
@@ -280,7 +313,8 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
 
     /// Whether the host may run a local query without asking, until the next event.
     pub fn serves_local(&self) -> bool {
-        !self.is_loading() && !self.is_catching_up && self.refusal.is_none()
+        let is_current = !self.is_catching_up && self.waits_at().is_none_or(|at| self.floor < at);
+        is_current && !self.is_loading() && self.refusal.is_none()
     }
 
     /// Whether a further command would wait until a batch has been written.
@@ -361,9 +395,16 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         let batch = self.batches.complete(request);
         match &reply {
             Reply::Done(_) => {
-                self.queries.read_succeeded(request);
+                // The changes before this reply have all that it reflects, unless a load is due.
+                let floor = match self.phase {
+                    Phase::Watching => self.newest.max(self.since),
+                    Phase::Loading(_) | Phase::Detached(_) => u64::MAX,
+                };
+                self.queries.read_succeeded(request, floor);
                 self.catch_up();
-                self.is_catching_up &= !is_linear;
+                if is_linear && take(&mut self.is_catching_up) {
+                    self.floor = floor;
+                }
             }
             Reply::Failed(_, error) if is_barrier => self.detach(error.clone()),
             Reply::Failed(failure, error) => {
@@ -373,14 +414,17 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 let waiters = self.queries.read_failed(request);
                 self.refuse(waiters, refusal.clone());
                 if let Some(key) = batch {
-                    let (_, callers) = self.batches.take_callers(&key).unwrap_or_default();
-                    self.effects.refuse_commands(callers, refusal);
+                    let commands = self.batches.take_commands(&key);
+                    self.effects.refuse_commands(callers(commands), refusal);
                     if *failure == Failure::Full {
                         self.clean_up();
                     }
                 }
             }
             Reply::Rows(_) | Reply::Keys(_) => {}
+        }
+        for withdrawal in &mut self.withdrawals {
+            withdrawal.replied(self.now, request, &reply);
         }
         if let Some(writer) = self.writer.as_mut().filter(|it| it.awaits(request)) {
             writer.replied(request, reply);
@@ -408,7 +452,11 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             }
             (Asked::Size, Answer::Failed(reason)) => self.failed_to_encode(reason),
             (Asked::Size, _) => {}
-            (Asked::Apply(batch), answer) => self.applied(batch, answer),
+            (Asked::Apply(batch), Answer::Rejected(index, reason)) => {
+                self.rejected(batch, index, reason);
+            }
+            (Asked::Apply(batch), _) => self.applied(batch),
+            (Asked::Rewind, answer) => self.rewound(&answer),
             (Asked::Check(batch), Answer::Checked(failures)) => self.checked(batch, failures),
             (Asked::Check(batch), _) => self.checked(batch, Vec::new()),
             (Asked::Estimate, Answer::Estimated(size)) => self.estimated(size),
@@ -430,10 +478,16 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         if self.is_loading() {
             return;
         }
+        self.advance_withdrawals();
+        self.continue_wait();
+        // No release is to blame for a restore.
+        self.has_run |= self.serves_local() || matches!(self.refusal, Some(Refusal::Restoring));
         self.release_trials();
         self.run_queries();
-        // A written batch is reported before its reply. If it was not applied, a snapshot had it.
-        let callers = self.batches.take_completed();
+        // A written batch is reported before its reply. If it was not applied, a snapshot had it,
+        // unless the replica waits before it.
+        let expired_by = self.blocked.is_some().then_some(self.now);
+        let callers = self.batches.take_completed(expired_by);
         self.effects.refuse_commands(callers, Refusal::Unknown);
         if let Phase::Detached(retry) = self.phase {
             let has_commands = self.batches.has_queued() || self.trials.deadline().is_some();
@@ -457,9 +511,9 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
 
     fn run_queries(&mut self) {
         if !self.is_catching_up {
-            self.queries.admit_local();
+            self.queries.admit_local(self.floor);
         }
-        let waiters = self.queries.take_ready();
+        let waiters = self.queries.take_ready(self.waits_at());
         if let Some(refusal) = self.refusal.clone() {
             return self.refuse(waiters, refusal);
         }

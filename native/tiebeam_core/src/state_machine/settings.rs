@@ -1,5 +1,6 @@
 //! The settings and limits of a replica.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::membership::Kind;
@@ -21,6 +22,8 @@ pub const MAX_QUEUED_COMMANDS: usize = 4096;
 pub struct Settings {
     /// The machine's name, which is part of its keys. On the BEAM, it need not be text.
     pub name: Vec<u8>,
+    /// The name of the host's node, for the commands that errors suggest.
+    pub node: String,
     /// The host's language.
     pub kind: Kind,
     /// A random number, from which the replica derives the keys that only it writes.
@@ -43,6 +46,7 @@ impl Settings {
     pub fn new(name: impl AsRef<[u8]>, kind: Kind, seed: u64) -> Self {
         Self {
             name: name.as_ref().into(),
+            node: "NODE".into(),
             kind,
             seed,
             snapshot_every: Self::SNAPSHOT_EVERY,

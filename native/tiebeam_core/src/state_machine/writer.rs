@@ -161,6 +161,11 @@ impl<E> Writer<E> {
         }
     }
 
+    /// Whether the writer has yet to commit a snapshot.
+    pub(super) fn has_draft(&self) -> bool {
+        self.draft.is_some()
+    }
+
     pub(super) fn awaits(&self, request: u64) -> bool {
         self.in_flight.contains_key(&request)
     }

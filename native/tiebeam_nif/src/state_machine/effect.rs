@@ -13,8 +13,9 @@ use crate::terms::binary;
 pub(super) enum EffectTerm<'a> {
     /// `{request, id, request, timeout}`
     Request(u64, RequestTerm<'a>, u64),
-    /// `{apply, batch, commands, callers}`
-    Apply(Option<u64>, Binary<'a>, Vec<u64>),
+    /// `{apply, batch, commands}`
+    Apply(Option<u64>, Binary<'a>),
+    Acknowledge(Vec<u64>),
     Query(u64),
     RefuseCommands(Vec<u64>, RefusalTerm<'a>),
     RefuseQueries(Vec<u64>, RefusalTerm<'a>),
@@ -64,7 +65,7 @@ impl EffectTerm<'_> {
     /// The number of bytes that were copied for it, roughly.
     pub(super) fn size(&self) -> usize {
         match self {
-            Self::Apply(_, bytes, _) | Self::Request(_, RequestTerm::Put(_, bytes, _), _) => {
+            Self::Apply(_, bytes) | Self::Request(_, RequestTerm::Put(_, bytes, _), _) => {
                 bytes.len()
             }
             _ => 0,
@@ -85,11 +86,10 @@ pub(super) fn encode_effect(
             let request = encode_request(env, request)?;
             EffectTerm::Request(id, request, millis(timeout.as_micros()))
         }
-        Effect::Apply {
-            batch,
-            commands,
-            callers,
-        } => EffectTerm::Apply(batch, binary(env, commands.as_bytes()), callers),
+        Effect::Apply { batch, commands } => {
+            EffectTerm::Apply(batch, binary(env, commands.as_bytes()))
+        }
+        Effect::Acknowledge(callers) => EffectTerm::Acknowledge(callers),
         Effect::Query(query) => EffectTerm::Query(query),
         Effect::RefuseCommands(callers, refusal) => {
             EffectTerm::RefuseCommands(callers, encode_refusal(env, refusal))

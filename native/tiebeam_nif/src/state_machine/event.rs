@@ -38,6 +38,8 @@ pub(super) enum AnswerTerm<'a> {
     Encoded(Binary<'a>, Binary<'a>),
     Restored(bool),
     Applied,
+    /// `{rejected, index, reason}`
+    Rejected(usize, Binary<'a>),
     Checked(Vec<(usize, Binary<'a>)>),
     Estimated(Option<usize>),
     Observed(usize),
@@ -109,6 +111,7 @@ impl TryFrom<AnswerTerm<'_>> for Answer {
             },
             AnswerTerm::Restored(is_reproduced) => Self::Restored { is_reproduced },
             AnswerTerm::Applied => Self::Applied,
+            AnswerTerm::Rejected(index, reason) => Self::Rejected(index, text(&reason)),
             AnswerTerm::Checked(failures) => {
                 let failures = failures
                     .iter()

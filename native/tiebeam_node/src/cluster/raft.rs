@@ -300,7 +300,7 @@ pub enum LeadershipError {
     Restoring,
     /// The local replica cannot load the state machine's latest snapshot. Nothing was changed.
     Unreadable,
-    /// The state machine cannot decode the command, for this reason. Nothing was changed.
+    /// The command has panicked or cannot be decoded, as this text says. Nothing was changed.
     Failed(String),
     /// The local replica cannot apply a logged command, which this text names. Nothing was changed.
     Halted(String),

@@ -47,6 +47,8 @@ pub(super) struct Replica<M: StateMachine> {
     /// `None` until the first load, and while a backup is restored from the start.
     state: Option<M>,
     scratch: Option<Scratch<M>>,
+    /// The replies of the last batch, if its callers wait here.
+    replies: Vec<M::Reply>,
     changes: Option<KvChanges>,
     /// The pending requests to the cluster.
     jobs: Jobs<(u64, Reply<LeadershipError>)>,
@@ -73,6 +75,7 @@ impl<M: StateMachine> Replica<M> {
             started: Instant::now(),
             state: None,
             scratch: None,
+            replies: Vec::new(),
             changes: None,
             slow_until: None,
         }
@@ -213,11 +216,14 @@ impl<M: StateMachine> Replica<M> {
                     request,
                     timeout,
                 } => self.request(id, request, std_duration(timeout)).await?,
-                Effect::Apply {
-                    commands, callers, ..
-                } => {
-                    let answer = self.apply(commands.as_bytes(), callers)?;
+                Effect::Apply { batch, commands } => {
+                    let answer = self.apply(commands.as_bytes(), batch.is_some())?;
                     self.rules.answer(answer);
+                }
+                Effect::Acknowledge(callers) => {
+                    for (caller, reply) in callers.into_iter().zip(self.replies.drain(..)) {
+                        caller.reply(Ok(reply));
+                    }
                 }
                 Effect::Query(query) => self.query(query),
                 Effect::RefuseCommands(callers, refusal) => {
@@ -260,6 +266,7 @@ impl<M: StateMachine> Replica<M> {
         status.commands = figures.commands;
         status.bytes = figures.size as usize;
         status.reloads = figures.reloads;
+        status.has_run |= figures.has_run;
         status.set_failure(figures.failure.as_deref());
     }
 
@@ -313,17 +320,15 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn apply(&mut self, batch: &[u8], callers: Vec<Caller<M>>) -> Result<Answer, Term> {
+    fn apply(&mut self, batch: &[u8], has_callers: bool) -> Result<Answer, Term> {
         self.scratch = None;
+        self.replies.clear();
         let state = self.state.as_mut().ok_or_else(no_state)?;
-        let mut callers = callers.into_iter();
-        let applied = state::apply_batch(state, batch, |reply| {
-            if let Some(caller) = callers.next() {
-                caller.reply(Ok(reply));
-            }
-        });
-        callers.for_each(|caller| caller.reply(Err(LeadershipError::Unknown)));
-        Ok(applied.map_or_else(Answer::Failed, |()| Answer::Applied))
+        let keep = |reply| self.replies.extend(has_callers.then_some(reply));
+        Ok(match state::apply_batch(state, batch, keep) {
+            Ok(()) => Answer::Applied,
+            Err((index, reason)) => Answer::Rejected(index, reason),
+        })
     }
 
     /// A panicking query must not crash the replica. Its caller gets [`LeadershipError::Ended`].

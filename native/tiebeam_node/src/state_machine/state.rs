@@ -57,20 +57,22 @@ pub(super) fn check<M: StateMachine>(command: &[u8]) -> Result<(), String> {
         .map_err(|reason| describe_failure(&batch, 0, &reason))
 }
 
-/// Applies a batch, and passes on each reply. The error names the command that has failed.
+/// Applies a batch, and passes on each reply. The error has the index of the command that has
+/// failed, and names it.
 pub(super) fn apply_batch<M: StateMachine>(
     state: &mut M,
     batch: &[u8],
     mut reply: impl FnMut(M::Reply),
-) -> Result<(), String> {
+) -> Result<(), (usize, String)> {
     let commands = decode::<Vec<M::Command>>(batch).map_err(|reason| {
         let terms = decode::<Vec<Term>>(batch).unwrap_or_default();
-        let mut commands = terms.iter().filter_map(|term| to_vec(term).ok());
-        let failure = commands.find_map(|command| check::<M>(&command).err());
-        failure.unwrap_or_else(|| format!("failed to decode a command: {reason}"))
+        let failure = (terms.iter().enumerate())
+            .find_map(|(index, term)| Some((index, check::<M>(&to_vec(term).ok()?).err()?)));
+        failure.unwrap_or_else(|| (0, format!("failed to decode a command: {reason}")))
     })?;
     for (index, command) in commands.into_iter().enumerate() {
-        reply(apply(state, command).map_err(|reason| describe_failure(batch, index, &reason))?);
+        let describe = |reason: String| (index, describe_failure(batch, index, &reason));
+        reply(apply(state, command).map_err(describe)?);
     }
     Ok(())
 }

@@ -37,5 +37,6 @@ const SNAPSHOT_EVERY: u64 = 5;
 /// The number of chunks in a snapshot.
 const CHUNKS: usize = state::STATE_BYTES / LIMITS.chunk;
 
+const BATCH_PREFIX: &[u8] = b"tiebeam/machine/m/c/";
 const CHUNK_PREFIX: &[u8] = b"tiebeam/snapshot/";
 const SNAPSHOT_KEY: &[u8] = b"tiebeam/machine/m/snapshot";

@@ -15,13 +15,17 @@ const MUTANTS: &[(Mutant, Rule, u64)] = &[
     (
         Mutant::Replica(Mutation::DiscardsInDoubt),
         Rule::Durability,
-        6,
+        56,
     ),
-    (Mutant::Replica(Mutation::IgnoresGaps), Rule::Replication, 7),
+    (
+        Mutant::Replica(Mutation::IgnoresGaps),
+        Rule::Replication,
+        17,
+    ),
     (
         Mutant::Replica(Mutation::IgnoresResets),
         Rule::Replication,
-        27,
+        99,
     ),
     (
         Mutant::Replica(Mutation::IgnoresDivergence),
@@ -31,13 +35,28 @@ const MUTANTS: &[(Mutant, Rule, u64)] = &[
     (
         Mutant::Replica(Mutation::WritesUnverified),
         Rule::Durability,
-        29,
+        21,
     ),
-    (Mutant::Replica(Mutation::WritesLossy), Rule::Durability, 23),
+    (Mutant::Replica(Mutation::WritesLossy), Rule::Durability, 13),
     (
         Mutant::Replica(Mutation::QueriesLocally),
         Rule::Replication,
         1,
+    ),
+    (
+        Mutant::Replica(Mutation::WithdrawsForeign),
+        Rule::Replication,
+        7,
+    ),
+    (
+        Mutant::Replica(Mutation::IgnoresWithdrawals),
+        Rule::Replication,
+        7,
+    ),
+    (
+        Mutant::Replica(Mutation::IgnoresWriters),
+        Rule::Replication,
+        87,
     ),
 ];
 
@@ -68,13 +87,17 @@ fn check_seeds(count: u64) {
         "commands in doubt",
         "crashes",
         "crashes in a snapshot",
+        "crashes in a withdrawal",
         "ended watches",
+        "failed batches",
         "forced groups",
         "halts",
         "linearizable queries",
         "loaded snapshots",
         "merges",
+        "reloads after a withdrawal",
         "splits",
+        "withdrawals by an operator",
         "writes to a full store",
     ] {
         assert!(counters.get(event) > 0, "no {event}:\n{counters}");

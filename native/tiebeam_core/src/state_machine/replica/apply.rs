@@ -12,6 +12,7 @@ use crate::membership::Kind;
 use crate::state_machine::diagnostic::Diagnostic;
 use crate::state_machine::effect::{Effect, Question, Refusal};
 use crate::state_machine::event::Answer;
+use crate::state_machine::history::History;
 use crate::state_machine::keys::{Batch, Digest, Record, Snapshot};
 use crate::state_machine::log::Comparison;
 use crate::state_machine::mutation::Mutation;
@@ -32,14 +33,8 @@ pub(super) struct Pass {
     is_at_checkpoint: bool,
     is_measured: bool,
     observation: Option<Observation>,
-}
-
-/// The batch that the host is applying.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Applying {
-    revision: u64,
-    count: u64,
-    bytes: usize,
+    /// The next step that rebuilds the state after a failed batch.
+    rewind: Option<usize>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -56,19 +51,87 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         let Some(record) = self.keys.read(key, value, revision) else {
             return;
         };
+        self.newest = revision;
         let refusal = self.refusal.as_ref().filter(|_| !self.is_loading());
         match (&record, refusal) {
+            // A Raft snapshot may hide a restore behind a later withdrawal.
+            (Record::Withdrawal { after }, _) if *after <= self.reset_at.max(self.since) => {
+                self.reset_at = revision;
+                return;
+            }
             (Record::Reset { .. }, _) if self.mutations.contains(Mutation::IgnoresResets) => return,
-            (Record::Reset { .. }, _) => {
+            (Record::Reset { .. } | Record::Withdrawal { .. }, _) => {
                 self.cancel_writer();
                 self.needs_barrier = true;
             }
-            (Record::Batch(_), Some(_)) | (_, Some(Refusal::Restoring)) => return,
+            (Record::Batch(Batch { key, .. }) | Record::Deleted(key), _)
+                if self.uncovered.contains_key(key) =>
+            {
+                self.needs_barrier = true;
+            }
+            (Record::Batch(_) | Record::Deleted(_), Some(_)) | (_, Some(Refusal::Restoring)) => {
+                return;
+            }
+            // Otherwise a deletion matters only to a batch that already waits for a reply.
+            (Record::Deleted(_), None) if self.received.is_empty() && !self.is_loading() => return,
+            (Record::Deleted(_), None) => {}
             // The reply to this replica's own batch follows at once.
             (Record::Batch(batch), None) if self.batches.is_in_flight(&batch.key) => {}
             _ => self.needs_barrier = true,
         }
         self.received.push((revision, record));
+    }
+
+    /// Takes the batches that are still in the log, and the latest snapshot. Returns `None` if the
+    /// replica must load instead.
+    fn take_received(&mut self) -> Option<(Vec<Batch>, Option<Snapshot>)> {
+        let mut received = take(&mut self.received);
+        received.sort_by_key(|(revision, _)| *revision);
+        let (mut batches, mut withdrawn, mut latest) = (Vec::new(), Vec::new(), None);
+        let mut must_load = self.refusal.is_some();
+        for (revision, record) in received {
+            match record {
+                Record::Batch(_) if revision <= self.log.revision => {}
+                Record::Batch(batch) => {
+                    // An operator's withdrawal rewrites the key with the commands that it keeps.
+                    let previous = self.uncovered.insert(batch.key.clone(), revision);
+                    let previous = previous.filter(|it| *it != revision);
+                    must_load |= previous.is_some();
+                    withdrawn.extend(previous);
+                    batches.push(batch);
+                }
+                Record::Deleted(key) => withdrawn.extend(self.uncovered.remove(&key)),
+                Record::Snapshot(snapshot) => {
+                    self.uncovered.retain(|_, at| *at > snapshot.revision);
+                    latest = Some(snapshot);
+                }
+                Record::NoSnapshot
+                | Record::Unsupported
+                | Record::Reset { .. }
+                | Record::Withdrawal { .. } => return None,
+            }
+        }
+        // A Raft snapshot may report a deletion before the snapshot that explains it. If that has
+        // other commands than this replica, their counts differ.
+        let covered = latest.as_ref().map_or(0, |it| it.revision);
+        let is_applied = |revision: &&u64| covered < **revision && **revision <= self.log.revision;
+        if let Some(&revision) = withdrawn.iter().find(is_applied)
+            && !self.mutations.contains(Mutation::IgnoresWithdrawals)
+        {
+            self.report(&Diagnostic::Withdrawn(revision));
+            return None;
+        }
+        self.withdrawn(&withdrawn);
+        withdrawn.sort_unstable();
+        batches.retain(|batch| withdrawn.binary_search(&batch.revision).is_err());
+        must_load |= self.waits_at().is_some_and(|revision| revision <= covered);
+        (!must_load).then(|| (self.log.next(batches), latest))
+    }
+
+    /// Keeps batches until the one at which the replica waits is withdrawn.
+    fn postpone(&mut self, batches: impl IntoIterator<Item = Batch>) {
+        let records = (batches.into_iter()).map(|batch| (batch.revision, Record::Batch(batch)));
+        self.received.extend(records);
     }
 
     /// Begins to apply the received changes, which must be all up to some revision.
@@ -77,21 +140,9 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             return;
         }
         self.needs_barrier = false;
-        let mut batches = Vec::new();
-        let mut latest: Option<Snapshot> = None;
-        for (_, record) in take(&mut self.received) {
-            match record {
-                Record::Batch(batch) => batches.push(batch),
-                Record::Snapshot(snapshot) if self.refusal.is_none() => latest = Some(snapshot),
-                Record::Snapshot(_)
-                | Record::NoSnapshot
-                | Record::Unsupported
-                | Record::Reset { .. } => {
-                    return self.load();
-                }
-            }
-        }
-        let batches = self.log.next(batches);
+        let Some((mut batches, latest)) = self.take_received() else {
+            return self.load();
+        };
         if let Some(snapshot) = &latest
             && !self.log.reaches(snapshot, &batches)
             && !self.mutations.contains(Mutation::IgnoresGaps)
@@ -100,6 +151,9 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 self.report(&Diagnostic::UnexpectedSnapshot(snapshot.count));
             }
             return self.load();
+        }
+        if self.blocked.is_some() {
+            self.postpone(take(&mut batches));
         }
         self.pass = Some(Pass {
             batches: batches.into(),
@@ -116,7 +170,13 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         };
         let is_first = self.log.count == 0 && !pass.batches.is_empty();
         let observation = pass.observation.unwrap_or_default();
-        if (is_first || pass.is_at_checkpoint) && pass.observation.is_none() {
+        if let Some(index) = pass.rewind.take() {
+            if let Some(effect) = self.history.as_ref().and_then(|it| it.step(index)) {
+                pass.rewind = Some(index + 1);
+                self.asked = Some(Asked::Rewind);
+                self.effects.push(effect);
+            }
+        } else if (is_first || pass.is_at_checkpoint) && pass.observation.is_none() {
             self.ask(Asked::Observation, Question::Observe);
         } else if take(&mut pass.is_at_checkpoint) {
             match self.spacing.skips(&self.log, observation.store_bytes) {
@@ -169,27 +229,58 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     }
 
     fn apply(&mut self, pass: &mut Pass, batch: Batch) {
-        let (number, callers) = self.batches.take_callers(&batch.key).unzip();
+        let number = self.batches.number(&batch);
         pass.is_own = number.is_some();
         pass.has_own |= pass.is_own;
-        self.own_batches = number.map_or(0, |_| self.own_batches.saturating_add(1));
-        self.asked = Some(Asked::Apply(Applying {
-            revision: batch.revision,
-            count: batch.commands.count(),
-            bytes: batch.commands.as_bytes().len(),
-        }));
         self.effects.push(Effect::Apply {
             batch: number,
-            commands: batch.commands,
-            callers: callers.unwrap_or_default(),
+            commands: batch.commands.clone(),
         });
+        self.asked = Some(Asked::Apply(batch));
     }
 
-    pub(super) fn applied(&mut self, batch: Applying, answer: Answer) {
-        if let Answer::Failed(reason) = answer {
-            self.halt(batch.revision, reason);
-        } else if let Some(pass) = &mut self.pass {
-            pass.is_at_checkpoint = self.log.applied(batch.revision, batch.count, batch.bytes);
+    pub(super) fn applied(&mut self, batch: Batch) {
+        let (count, bytes) = (batch.commands.count(), batch.commands.as_bytes().len());
+        let is_whole = self.batches.number(&batch).is_some();
+        let callers = self.batches.acknowledge(&batch.key);
+        if is_whole {
+            self.floor = batch.revision;
+            self.effects.push(Effect::Acknowledge(callers));
+        } else {
+            self.effects.refuse_commands(callers, Refusal::Unknown);
+        }
+        if let Some(history) = &mut self.history {
+            history.push(batch.commands);
+        }
+        if let Some(pass) = &mut self.pass {
+            pass.is_at_checkpoint = self.log.applied(batch.revision, count, bytes);
+        }
+    }
+
+    /// Ends the pass before a batch that has failed, unless a snapshot has its result.
+    pub(super) fn rejected(&mut self, batch: Batch, index: usize, reason: String) {
+        let Some(mut pass) = self.pass.take() else {
+            return;
+        };
+        if (pass.snapshot.as_ref()).is_some_and(|it| batch.revision <= it.revision) {
+            // No local query may see a partly changed state, even if the load fails.
+            self.is_catching_up |= self.history.is_some();
+            self.load();
+        } else if self.block(&batch, index, reason) {
+            pass.batches.push_front(batch);
+            self.postpone(take(&mut pass.batches));
+            pass.rewind = Some(0);
+            self.pass = Some(pass);
+        }
+    }
+
+    /// Halts if the state cannot be rebuilt. The initial state needs no encoding.
+    pub(super) fn rewound(&mut self, answer: &Answer) {
+        let has_base = self.history.as_ref().is_some_and(|it| it.base.is_some());
+        match answer {
+            Answer::Failed(_) if has_base => self.halt(),
+            Answer::Rejected(..) => self.halt(),
+            _ => {}
         }
     }
 
@@ -201,6 +292,9 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     /// Places a checkpoint with this state after the last batch.
     pub(super) fn checkpoint(&mut self, state: Arc<[u8]>, digest: Digest) {
         self.log.add_checkpoint(Some(digest));
+        if let Some(history) = &mut self.history {
+            *history = History::new(Some((Arc::clone(&state), digest)));
+        }
         self.unencodable = None;
         self.size = state.len();
         self.spacing.encoded(self.size);
@@ -251,6 +345,13 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
                 self.spacing.verify(&self.log);
                 self.set_priority(priority);
             }
+            // A state without an encoding would otherwise keep all its commands in memory.
+            Comparison::Skipped
+                if (self.history.as_ref())
+                    .is_some_and(|it| it.bytes > self.settings.limits.store) =>
+            {
+                return false;
+            }
             Comparison::Skipped if self.mutations.contains(Mutation::WritesUnverified) => {}
             Comparison::Skipped => {
                 self.spacing.doubt();
@@ -271,6 +372,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
 
     fn finish_pass(&mut self) {
         self.clear_failure();
+        self.probe();
         if !self.log.is_full() && self.log.checkpoints() == 0 {
             self.oversized = None;
         }

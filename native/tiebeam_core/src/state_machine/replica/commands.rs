@@ -1,12 +1,11 @@
 //! Decides which commands enter the log.
 //!
-//! A logged command that fails halts the machine on every node, so the host checks each one first.
-//! A BEAM host runs it, which needs a state with all commands that were acknowledged before it
-//! arrived. The command therefore waits for a linearizable read. A Rust host cannot afford a copy
-//! of its state, and only decodes the command.
+//! A logged command that fails delays all replicas until it is withdrawn, so the host checks each
+//! one first. A BEAM host runs it. A Rust host cannot afford a copy of its state, and only decodes
+//! the command.
 //!
-//! A replica that has long been the only sender has such a state already, so it skips the read,
-//! unless the check fails.
+//! A run can fail only because the state is stale. Such a command is therefore checked once more,
+//! after a linearizable read.
 
 use alloc::string::String;
 use alloc::vec;
@@ -21,9 +20,6 @@ use crate::state_machine::effect::{Question, Refusal};
 use crate::state_machine::priority::batch_label;
 use crate::state_machine::queries::{Query, Waiter};
 use crate::state_machine::settings::MAX_QUEUED_COMMANDS;
-
-/// After this many batches in a row, a replica counts as the only sender.
-const SOLE_SENDER_BATCHES: u32 = 100;
 
 impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     /// A full log accepts only the commands that shrink an oversized state.
@@ -51,11 +47,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             return (self.effects).refuse_commands(vec![command.caller], Refusal::Busy { limit });
         }
         command.is_check_final = self.settings.kind == Kind::Rust;
-        let is_sole_sender = self.own_batches >= SOLE_SENDER_BATCHES && !self.is_catching_up;
-        match command.is_check_final || is_sole_sender || self.refusal.is_some() {
-            true => self.batches.enqueue(command),
-            false => self.defer(command),
-        }
+        self.batches.enqueue(command);
     }
 
     /// Holds a command until a linearizable read has completed.
@@ -75,7 +67,9 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             let callers = self.batches.take_queued();
             return self.effects.refuse_commands(callers, refusal.clone());
         }
-        if let Some(batch) = self.batches.take_batch(self.now, &mut self.effects) {
+        if !self.holds_commands()
+            && let Some(batch) = self.batches.take_batch(self.now, &mut self.effects)
+        {
             let question = Question::Check {
                 batch: batch.number,
                 commands: batch.commands.iter().map(|it| it.bytes.clone()).collect(),

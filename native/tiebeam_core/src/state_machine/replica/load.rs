@@ -11,11 +11,13 @@ use core::fmt::Display;
 use core::mem::take;
 
 use super::{Asked, Phase, Replica, TIMEOUT};
+use crate::membership::Kind;
 use crate::raft::fsm::Stored;
 use crate::raft::group::Read;
 use crate::state_machine::diagnostic::Diagnostic;
-use crate::state_machine::effect::{Question, Refusal, Request};
+use crate::state_machine::effect::{Refusal, Request};
 use crate::state_machine::event::{Answer, Reply};
+use crate::state_machine::history::History;
 use crate::state_machine::keys::{Batch, Record, Snapshot};
 use crate::state_machine::log::Log;
 use crate::state_machine::priority::Priority;
@@ -25,9 +27,6 @@ use crate::time::Duration;
 /// The first and the longest wait before a failed load is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// The longest wait before a halted replica replays its log again.
-const MAX_REPLAY_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, Default)]
 enum Step {
@@ -68,15 +67,22 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
 
     fn leave_history(&mut self) {
         self.cancel_writer();
+        self.abandon_withdrawals();
         self.queries.restart();
         self.probe = None;
     }
 
     /// Begins a load. The host keeps its state until the replica has all that it needs.
     pub(super) fn load(&mut self) {
+        // A batch in the draft may have been withdrawn, or may be before the next watch begins.
+        if let Some(writer) = self.writer.as_mut().filter(|it| it.has_draft()) {
+            writer.cancel();
+        }
+        self.abandon_withdrawals();
         self.barrier = None;
         self.since = 0;
-        self.own_batches = 0;
+        self.newest = 0;
+        self.reset_at = 0;
         self.replay_at = None;
         self.received.clear();
         let prefix = self.keys.machine.clone();
@@ -139,33 +145,37 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         }
     }
 
-    fn read_rows(&self, load: &mut Load, rows: Vec<(Vec<u8>, Stored)>) {
+    fn read_rows(&mut self, load: &mut Load, rows: Vec<(Vec<u8>, Stored)>) {
         for (key, stored) in rows.into_iter().filter(|it| it.1.revision <= self.since) {
+            if key == self.keys.reset {
+                self.reset_at = self.reset_at.max(stored.revision);
+            }
             match self.keys.read(key, Some(stored.value), stored.revision) {
                 Some(Record::Batch(batch)) => load.batches.push(batch),
                 Some(Record::Snapshot(snapshot)) => load.snapshot = Some(snapshot),
                 Some(Record::NoSnapshot) => load.fenced_at = Some(stored.revision),
                 Some(Record::Unsupported) => load.is_unsupported = true,
                 Some(Record::Reset { is_restoring }) => load.is_restoring = is_restoring,
-                None => {}
+                Some(Record::Deleted(_) | Record::Withdrawal { .. }) | None => {}
             }
         }
     }
 
     fn replace_state(&mut self, mut load: Load) {
-        if !(self.received.iter()).all(|(_, record)| matches!(record, Record::Batch(_))) {
+        let is_of_batch = |record: &Record| matches!(record, Record::Batch(_) | Record::Deleted(_));
+        if !self.received.iter().all(|(_, record)| is_of_batch(record)) {
             return self.load();
         }
-        let question = match (&load.snapshot, load.state.take()) {
+        self.uncovered.clear();
+        let history = History::new(match (&load.snapshot, load.state.take()) {
             _ if load.is_restoring => return self.suspend(Refusal::Restoring),
             _ if load.is_unsupported => return self.give_up("a later release wrote it".into()),
             (Some(_), None) => return self.give_up("a chunk is missing".into()),
-            (Some(snapshot), Some(state)) => Question::Restore {
-                state,
-                digest: snapshot.digest,
-            },
-            (None, _) => Question::Initialize,
-        };
+            (Some(snapshot), Some(state)) => Some((state, snapshot.digest)),
+            (None, _) => None,
+        });
+        let question = history.restore();
+        self.history = (self.settings.kind == Kind::Rust).then_some(history);
         self.phase = Phase::Loading(load);
         self.ask(Asked::Load, question);
     }
@@ -214,17 +224,6 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         self.suspend(Refusal::Unreadable);
     }
 
-    /// Stops at a batch that cannot be applied. The cause may pass, as in a hot upgrade, so the
-    /// replica replays its log after a backoff.
-    pub(super) fn halt(&mut self, revision: u64, reason: String) {
-        let text = self.report_failure(&Diagnostic::Halted(revision, reason));
-        self.failure = Some(text.clone());
-        self.pass = None;
-        self.suspend(Refusal::Halted(text));
-        self.replay_at = Some(self.now + RETRY_DELAY.doubled(self.halts, MAX_REPLAY_DELAY));
-        self.halts = self.halts.saturating_add(1);
-    }
-
     /// Records that the replica has applied all batches that it knows of.
     pub(super) fn clear_failure(&mut self) {
         self.failure = None;
@@ -232,7 +231,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
     }
 
     /// Refuses requests until the next snapshot or reset. A batch in flight may still be written.
-    fn suspend(&mut self, refusal: Refusal<E>) {
+    pub(super) fn suspend(&mut self, refusal: Refusal<E>) {
         let callers = self.batches.take_sent();
         self.effects.refuse_commands(callers, Refusal::Unknown);
         self.received.clear();
@@ -247,7 +246,11 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         self.draft = None;
         self.takeover = None;
         self.oversized = None;
-        // Catches up now, so that the first local query need not wait.
+        self.probe();
+    }
+
+    /// Catches up now, so that the first local query need not wait.
+    pub(super) fn probe(&mut self) {
         if self.is_catching_up && self.probe.is_none() {
             let read = Request::Read {
                 key: self.keys.snapshot.clone(),

@@ -57,8 +57,11 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             self.takeover = Some(now + delay + Duration::from_micros(jitter));
         }
         if self.is_draft_due && self.writer.is_none() && !self.spacing.is_verified() {
-            // The draft that the replay yields is still due.
-            return self.load();
+            // The draft that the replay yields is still due. A withdrawal would lose its outcome.
+            if self.withdrawals.is_empty() {
+                self.load();
+            }
+            return;
         }
         let may_write =
             self.priority != Priority::Never || self.mutations.contains(Mutation::WritesLossy);

@@ -56,7 +56,8 @@ impl ClusterHandle {
     /// Runs the check behind [`/serving`](crate::guide::monitoring#checks): this node has joined
     /// its cluster, and is neither starting nor shutting down. Does not block.
     pub fn check_serving(&self) -> Result<(), HealthError> {
-        self.observe().check_serving()
+        self.observe().check_serving()?;
+        self.check_replayed()
     }
 
     /// Runs the check behind [`/health`](crate::guide::monitoring#checks), and returns the first
@@ -111,7 +112,8 @@ impl ClusterHandle {
         let observation = self.observe_running()?;
         self.node().check_health()?;
         let has_voters = observation.readiness.is_some();
-        observation.check_ready(min_members, require_leader.unwrap_or(has_voters))
+        observation.check_ready(min_members, require_leader.unwrap_or(has_voters))?;
+        self.check_replayed()
     }
 
     fn has_shut_down(&self) -> bool {

@@ -1,10 +1,12 @@
 //! The state machine replicas on this node. Each publishes its progress, so that reading it never
 //! waits for a callback. `Tiebeam.Table.Machines` is the Elixir counterpart.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use tiebeam_core::health::HealthError;
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
 use tiebeam_wire::Term;
 use tiebeam_wire::elixir::inspect;
@@ -34,6 +36,9 @@ pub(crate) struct MachineStatus {
     pub(in crate::cluster) error_at: Option<u64>,
     /// Why the replica needs an operator.
     pub(in crate::cluster) failure: Option<String>,
+    /// Whether this replica, or one before a crash, has caught up with the log.
+    #[serde(skip)]
+    pub(crate) has_run: bool,
     #[serde(skip)]
     crashes: Option<Crashes>,
 }
@@ -113,7 +118,26 @@ pub(in crate::cluster) struct MachineRow {
 #[derive(Default)]
 struct Machines(Mutex<Vec<(String, Weak<Mutex<MachineStatus>>)>>);
 
+/// Whether the node has passed [`ClusterHandle::check_replayed`].
+#[derive(Default)]
+struct HasServed(AtomicBool);
+
 impl ClusterHandle {
+    /// Fails while a replica has yet to replay its log, so that a release which cannot do so stops
+    /// its rollout. Call it last: after a success, a new replica counts only if it fails.
+    pub(in crate::cluster) fn check_replayed(&self) -> Result<(), HealthError> {
+        let has_served = self.node().extension::<HasServed>();
+        let is_new = !has_served.0.load(Ordering::Relaxed);
+        let is_behind = |(name, it): &(String, MachineStatus)| {
+            !it.has_run && (it.failure.is_some() || is_new && lag(self, name, it) > 0)
+        };
+        if statuses(self).iter().any(is_behind) {
+            return Err(HealthError::Starting);
+        }
+        has_served.0.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Lists a replica in the status and the metrics, until the result is dropped.
     pub(crate) fn report_machine(&self, name: &str) -> Arc<Mutex<MachineStatus>> {
         let status = Arc::default();

@@ -28,10 +28,10 @@ impl StateMachine for Counters {
     type Reply = i64;
 
     fn handle_command(&mut self, command: Count) -> i64 {
+        self.done += 1;
         let Count::Add(name, count) = command else {
             panic!("on purpose");
         };
-        self.done += 1;
         let counter = self.counters.entry(name).or_default();
         *counter += count;
         *counter
@@ -170,21 +170,62 @@ async fn replicas_converge_and_restart_from_snapshot() {
     let done = machine.query_with(Consistency::Local, |state| state.done);
     assert_eq!(done.await.unwrap(), 210);
     new.stop().await;
+    fixture.stop().await;
+}
 
-    // A panicking command halts every replica, and does so again after a restart.
-    let poisoned = machines[0].command(&Count::Panic).await;
-    assert!(matches!(poisoned, Err(LeadershipError::Unknown)));
-    machines.push(counters(&fixture.clusters[1]));
-    for machine in &machines {
-        let query = machine.query(|_| ()).await.map(|()| 0);
-        for result in [query, machine.command(&add("refused")).await] {
-            let Err(LeadershipError::Halted(text)) = result else {
-                panic!("not halted: {result:?}");
-            };
-            assert!(text.contains(":panic: panicked: on purpose"), "{text}");
+#[tokio::test(flavor = "multi_thread")]
+async fn panicking_command_fails_only_its_caller() {
+    let fixture = Fixture::start().await;
+    let machines: Vec<_> = fixture.clusters.iter().map(counters).collect();
+    let mut callers = tokio::task::JoinSet::new();
+    for (at, machine) in machines.iter().enumerate() {
+        for caller in 0..6 {
+            let (machine, name) = (machine.clone(), format!("{at}:{caller}"));
+            callers.spawn(async move {
+                for number in 1..=6 {
+                    if number == caller {
+                        let error = machine.command(&Count::Panic).await.unwrap_err();
+                        let text = ":panic: panicked: on purpose";
+                        let is_own =
+                            matches!(&error, LeadershipError::Failed(it) if it.contains(text));
+                        assert!(is_own, "{error:?}");
+                    }
+                    let reply = machine.command(&Count::Add(name.clone(), 1)).await;
+                    assert_eq!(reply.unwrap(), number, "{name}");
+                    let is_whole =
+                        |it: &Counters| it.counters.values().sum::<i64>() == it.done as i64;
+                    let query = machine.query_with(Consistency::Local, is_whole);
+                    assert!(query.await.unwrap(), "a query saw a part of a command");
+                }
+            });
         }
     }
+    with_deadline("the callers", callers.join_all()).await;
+    let restarted = counters(&fixture.clusters[1]);
+    for machine in machines.iter().chain([&restarted]) {
+        assert_eq!(machine.query(|state| state.done).await.unwrap(), 108);
+    }
     fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_has_applied_a_withdrawn_command_reloads() {
+    logs::capture();
+    let (node, cluster) = single_node().await;
+    let lenient = cluster.machine("withdrawn").start(Partial::default);
+    let lenient = lenient.unwrap().timeout(DEADLINE);
+    let (kv, key) = (
+        cluster.kv().timeout(DEADLINE),
+        "tiebeam/machine/withdrawn/c/0/0",
+    );
+    let batch = tiebeam_node::wire::value::to_vec(&vec![Count::Panic]).unwrap();
+    kv.put_term(key, &Term::binary(batch)).await.unwrap();
+    assert_eq!(lenient.query(|state| state.done).await.unwrap(), 1);
+    kv.delete(key).await.unwrap();
+    assert_eq!(lenient.query(|state| state.done).await.unwrap(), 0);
+    let warning = async || logs::containing(Level::WARN, "machine withdrawn reloads").pop();
+    testing::eventually("the warning", warning).await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -508,23 +549,36 @@ impl StateMachine for Lenient {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_command_halts_a_replica_until_the_next_snapshot() {
+async fn extended_unknown_command_halts_a_replica_until_the_next_snapshot() {
     let (node, cluster) = single_node().await;
     let old = cluster.machine("lenient").snapshot_every(2);
     let old = old.start(Partial::default).unwrap().timeout(DEADLINE);
     let new = cluster.machine("lenient").snapshot_every(2);
     let new = new.start(Lenient::default).unwrap().timeout(DEADLINE);
-    let pid = old.pid().clone();
 
     new.command(&Term::atom("clear")).await.unwrap();
     let error = old.query(|_| ()).await.unwrap_err();
     assert!(matches!(&error, LeadershipError::Halted(text) if text.contains("command :clear")));
     testing::eventually("the failed check", async || cluster.check_health().is_err()).await;
+    assert_eq!(cluster.check_serving(), Ok(()));
+
+    // A replica that cannot replay the log stops its rollout.
+    old.stop().await;
+    drop(old);
+    let old = cluster.machine("lenient").snapshot_every(2);
+    let old = old.start(Partial::default).unwrap().timeout(DEADLINE);
+    let pid = old.pid().clone();
+    testing::eventually("the failed probe", async || {
+        cluster.check_serving().is_err()
+    })
+    .await;
+    assert!(cluster.check_ready().is_err());
 
     new.command(&Term::atom("clear")).await.unwrap();
     await_snapshot(&new, 2).await;
     assert_eq!(old.query(|state| state.done).await.unwrap(), 2);
     testing::eventually("the health", async || cluster.check_health().is_ok()).await;
+    assert_eq!(cluster.check_serving(), Ok(()));
     assert_eq!(*old.pid(), pid);
     node.stop().await;
 }

@@ -1,6 +1,6 @@
 //! The driver of a node's replica, and its callers.
 
-use tiebeam_core::raft::fsm::{Limit, Stored, WatchId};
+use tiebeam_core::raft::fsm::{Expect, Limit, Stored, WatchId};
 use tiebeam_core::raft::group::{Answer as StoreAnswer, Command, Read};
 use tiebeam_core::state_machine::{
     Answer, Effect, Event, Failure, Limits, Question, Refusal, Reply, Request, Settings,
@@ -9,7 +9,8 @@ use tiebeam_core::{Duration, Instant, Kind};
 
 use super::state::{Position, State};
 use super::{
-    CHUNK_PREFIX, CHUNKS, LIMITS, MachineReplica, RAFT_LOG_BYTES, SNAPSHOT_EVERY, SNAPSHOT_KEY,
+    BATCH_PREFIX, CHUNK_PREFIX, CHUNKS, LIMITS, MachineReplica, RAFT_LOG_BYTES, SNAPSHOT_EVERY,
+    SNAPSHOT_KEY,
 };
 use crate::platform::check::Rule;
 use crate::platform::node::Call;
@@ -23,9 +24,17 @@ const MAX_DELAY: Duration = Duration::from_millis(30);
 /// One in this many commands fails its check.
 const BAD_COMMANDS: u64 = 23;
 
-/// The command at this position fails once on each replica. It comes early, because the reload
-/// after a halt would hide the faults that the scenarios look for.
-const FLAKY_POSITION: usize = 8;
+/// One in this many commands fails only once it is logged, while its host sends such commands.
+const FAILING_COMMANDS: u64 = 13;
+
+/// The noise in the state of a Rust replica after a command has failed.
+const PARTLY_CHANGED: u8 = 2;
+
+/// The longest time for which a lenient replica stalls before it commits a snapshot.
+const MAX_STALL: Duration = Duration::from_millis(500);
+
+/// The number of requests that a withdrawal takes.
+pub(super) const WITHDRAWAL_STEPS: usize = 4;
 
 /// The code that a replica runs.
 #[derive(Debug, Clone, Copy, Default)]
@@ -34,6 +43,8 @@ pub(super) struct Release {
     pub(super) has_field: bool,
     /// Whether it encodes its state at every checkpoint.
     pub(super) is_eager: bool,
+    /// Whether it applies the commands on which other releases fail.
+    pub(super) is_lenient: bool,
 }
 
 /// A query, with the commands that it must reflect.
@@ -59,13 +70,19 @@ pub(in crate::platform) struct Host {
     pub(super) state: State,
     /// Whether its callers send commands.
     pub(super) is_sending: bool,
+    /// Whether some of them fail once they are logged.
+    pub(super) sends_failing: bool,
+    /// The number of requests that it sends for its next withdrawal before it crashes.
+    pub(super) withdrawal_fuse: Option<usize>,
+    is_withdrawing: bool,
+    /// The commands of the last batch, with the position after each.
+    replies: Vec<(u64, Position)>,
     /// The number of chunks that it writes before it crashes.
     pub(super) fuse: Option<usize>,
     /// The commands up to the last one that it has acknowledged.
     acknowledged: Position,
     /// The number of its callers that have no reply yet.
     pub(super) waiting: usize,
-    has_halted: bool,
     watch: WatchId,
     /// When it has handled the messages that are on their way.
     busy_until: Instant,
@@ -103,11 +120,14 @@ impl World {
             release,
             state: State::default(),
             is_sending: previous.as_ref().is_none_or(|host| host.is_sending),
+            sends_failing: previous.as_ref().is_some_and(|host| host.sends_failing),
+            withdrawal_fuse: None,
+            is_withdrawing: false,
+            replies: Vec::new(),
             fuse: None,
             acknowledged: (previous.as_ref())
                 .map_or_else(Position::default, |host| host.acknowledged),
             waiting: 0,
-            has_halted: false,
             watch: WatchId::internal(self.random.below(1 << 62)),
             busy_until: self.now,
             wakes_at: None,
@@ -129,9 +149,13 @@ impl World {
             return Ok(());
         }
         self.check_chunks(id)?;
+        self.withdraw_for_dead_sender(id)?;
         let deadline = self.now + self.random.jitter(TIMEOUT);
         for _ in 0..[0, 1, 2, SNAPSHOT_EVERY][self.pick(0..=3)] {
             let caller = self.ledger.new_command();
+            if self.host(id).sends_failing && caller.is_multiple_of(FAILING_COMMANDS) {
+                self.ledger.failing.insert(caller);
+            }
             let bytes = [&[131][..], &caller.to_be_bytes()].concat();
             self.submit(
                 id,
@@ -156,6 +180,25 @@ impl World {
             },
         );
         self.drive_replica(id)
+    }
+
+    /// Acts as the operator of a halted replica, unless another has applied the batch.
+    fn withdraw_for_dead_sender(&mut self, id: Id) -> Outcome {
+        let Some(Refusal::Halted(text)) = self.host(id).replica.refusal() else {
+            return Ok(());
+        };
+        let revision = text.split([' ', ':']).find_map(|word| word.parse().ok());
+        let revision: u64 = revision.expect("the error names the revision");
+        let key = self.ledger.batches[&revision].clone();
+        let sender = self.ledger.senders[&key];
+        let objects =
+            |host: &Host| host.watch == sender || host.replica.status().revision >= revision;
+        if self.hosts().any(objects) {
+            return Ok(());
+        }
+        self.counters.count("withdrawals by an operator");
+        let expect = Expect::Revision(revision);
+        self.request(id, Call::Change, Command::Delete { key, expect })
     }
 
     fn submit(&mut self, id: Id, event: Event<u64, Query, String>) {
@@ -186,6 +229,9 @@ impl World {
         stored: Option<Stored>,
         revision: u64,
     ) -> Outcome {
+        if self.ledger.senders.contains_key(&key) {
+            self.ledger.batches.insert(revision, key.clone());
+        }
         let value = stored.map(|stored| stored.value);
         let digest = value.as_ref().and_then(|value| value.last_chunk());
         if let Some(&digest) = digest.filter(|_| key == SNAPSHOT_KEY) {
@@ -243,6 +289,11 @@ impl World {
             request: number,
             reply,
         };
+        if matches!(request, Request::Keys { .. }) && self.host(id).release.is_lenient {
+            let until = self.now + self.up_to(MAX_STALL);
+            let host = self.host(id);
+            host.busy_until = host.busy_until.max(until);
+        }
         if let Request::Watch { .. } = request {
             // A driver reports the changes of a whole turn before its replies.
             let at = self.host(id).busy_until.max(self.now) + self.up_to(MAX_DELAY);
@@ -266,6 +317,15 @@ impl World {
     fn drive_replica(&mut self, id: Id) -> Outcome {
         let now = self.now;
         while let Some(effect) = self.host(id).replica.poll(now) {
+            let host = self.host(id);
+            if host.is_withdrawing && is_withdrawal_step(&effect) {
+                if host.withdrawal_fuse == Some(0) {
+                    let release = host.release;
+                    self.counters.count("crashes in a withdrawal");
+                    return self.start_replica(id, release);
+                }
+                host.withdrawal_fuse = host.withdrawal_fuse.map(|steps| steps - 1);
+            }
             self.perform_replica_effect(id, effect)?;
             if self.host(id).fuse == Some(0) {
                 self.counters.count("crashes in a snapshot");
@@ -291,9 +351,10 @@ impl World {
                 request,
                 timeout,
             } => return self.ask_store(id, number, request, timeout),
-            Effect::Apply {
-                commands, callers, ..
-            } => return self.apply(id, commands.as_bytes(), callers),
+            Effect::Apply { batch, commands } => {
+                return self.apply(id, commands.as_bytes(), batch.is_some());
+            }
+            Effect::Acknowledge(callers) => return self.acknowledge(id, &callers),
             Effect::Query(query) => return self.answer_query(id, query),
             Effect::RefuseCommands(callers, refusal) => {
                 self.host(id).waiting -= callers.len();
@@ -302,11 +363,25 @@ impl World {
                     Refusal::Store(error) if error == "Unknown" => {
                         self.counters.count("commands in doubt");
                     }
+                    Refusal::Failed(_) => {
+                        let is_bad =
+                            |it| it % BAD_COMMANDS == 0 || self.ledger.failing.contains(it);
+                        let is_right = callers.iter().all(is_bad);
+                        self.require(Rule::Replication, is_right, "a good command has failed")?;
+                        self.ledger.refused.extend(callers);
+                    }
                     _ => self.ledger.refused.extend(callers),
                 }
             }
             Effect::RefuseQueries(queries, _) => self.host(id).waiting -= queries.len(),
-            Effect::Warn(text) | Effect::Error(text) => self.trace(id, format_args!("{text}")),
+            Effect::Warn(text) | Effect::Error(text) => {
+                if text.contains("has halted") {
+                    self.counters.count("halts");
+                } else if text.contains("withdrawn") {
+                    self.counters.count("reloads after a withdrawal");
+                }
+                self.trace(id, format_args!("{text}"));
+            }
             Effect::Ask(question) => {
                 let answer = self.answer(id, question);
                 self.host(id).replica.answer(answer);
@@ -332,6 +407,8 @@ impl World {
             Request::Put { key, value, expect } => {
                 if key.starts_with(CHUNK_PREFIX) {
                     host.fuse = host.fuse.map(|chunks| chunks.saturating_sub(1));
+                } else if key.starts_with(BATCH_PREFIX) {
+                    self.ledger.senders.insert(key.clone(), watch);
                 }
                 Command::Put { key, value, expect }
             }
@@ -340,25 +417,25 @@ impl World {
         self.request_within(id, Call::Replica(watch, number, request), command, timeout)
     }
 
-    fn apply(&mut self, id: Id, list: &[u8], callers: Vec<u64>) -> Outcome {
+    fn apply(&mut self, id: Id, list: &[u8], is_own: bool) -> Outcome {
         // The commands follow the header of the list.
         let (commands, _tail) = list[6..].as_chunks();
         let commands: Vec<u64> = commands.iter().copied().map(u64::from_be_bytes).collect();
-        let is_matched = callers.is_empty() || callers == commands;
-        self.require(
-            Rule::Replication,
-            is_matched,
-            "a caller got another's reply",
-        )?;
         let is_checked = commands.iter().all(|command| command % BAD_COMMANDS != 0);
         self.require(Rule::Replication, is_checked, "a bad command was logged")?;
+        let is_lenient = self.host(id).release.is_lenient;
+        let fails = |command| !is_lenient && self.ledger.failing.contains(command);
+        let failed = commands.iter().position(fails);
+        let is_rust = self.nodes[id].machine.kind == Kind::Rust;
         let host = self.host(id);
-        let first = host.state.position.count as usize;
-        if !host.has_halted && (first..first + commands.len()).contains(&FLAKY_POSITION) {
-            host.has_halted = true;
-            host.waiting -= callers.len();
-            host.replica.answer(Answer::Failed("on purpose".to_owned()));
-            self.counters.count("halts");
+        host.replies.clear();
+        if let Some(index) = failed {
+            if is_rust {
+                host.state.noise = PARTLY_CHANGED;
+            }
+            host.is_withdrawing |= is_own && host.withdrawal_fuse.is_some();
+            (host.replica).answer(Answer::Rejected(index, "on purpose".to_owned()));
+            self.counters.count("failed batches");
             return Ok(());
         }
         host.replica.answer(Answer::Applied);
@@ -367,23 +444,37 @@ impl World {
             let after = self.ledger.apply(before, command);
             let host = self.host(id);
             host.state.position = after;
-            if !callers.is_empty() {
-                host.waiting -= 1;
-                host.acknowledged = after;
-                self.ledger.promised.insert(after);
-                self.counters.count("acknowledged commands");
-            }
+            host.replies.push((command, after));
         }
         Ok(())
+    }
+
+    fn acknowledge(&mut self, id: Id, callers: &[u64]) -> Outcome {
+        let replies = std::mem::take(&mut self.host(id).replies);
+        for &(command, position) in &replies {
+            let host = self.host(id);
+            host.waiting -= 1;
+            host.acknowledged = position;
+            self.ledger.promise(position);
+            self.ledger.acknowledged.insert(command);
+            self.counters.count("acknowledged commands");
+        }
+        let is_matched = replies.iter().map(|(command, _)| command).eq(callers);
+        let fault = "a caller got another's reply";
+        self.require(Rule::Replication, is_matched, fault)
     }
 
     fn answer_query(&mut self, id: Id, query: Query) -> Outcome {
         let host = self.host(id);
         host.waiting -= 1;
-        let position = host.state.position;
+        let State {
+            position, noise, ..
+        } = host.state;
+        let fault = "a query saw a part of a failed command";
+        self.require(Rule::Replication, noise != PARTLY_CHANGED, fault)?;
         if query.read == Read::Linear {
             self.counters.count("linearizable queries");
-            self.ledger.promised.insert(position);
+            self.ledger.promise(position);
         }
         let is_undone = !self.ledger.promised.contains(&query.floor);
         let is_current = position.count >= query.floor.count || is_undone;
@@ -456,5 +547,17 @@ impl World {
         let is_whole = !self.ledger.has_field || state.has_field;
         self.ledger.has_field = state.has_field;
         self.require(Rule::Durability, is_whole, "a snapshot has dropped a field")
+    }
+}
+
+/// Whether an effect may be one of a withdrawal's requests, or the reply that follows them.
+fn is_withdrawal_step(effect: &Effect<u64, Query, String>) -> bool {
+    match effect {
+        Effect::Request { request, .. } => match request {
+            Request::Put { key, .. } => key.ends_with(b"/reset"),
+            Request::Delete { .. } | Request::Keys { .. } | Request::Barrier => true,
+            Request::Watch { .. } | Request::List { .. } | Request::Read { .. } => false,
+        },
+        effect => matches!(effect, Effect::RefuseCommands(_, Refusal::Failed(_))),
     }
 }

@@ -7,20 +7,22 @@ use tiebeam_core::raft::fsm::Expect;
 use tiebeam_core::raft::group::Command;
 use tiebeam_core::{Duration, Kind};
 
-use super::host::{Host, Release};
+use super::host::{Host, Release, WITHDRAWAL_STEPS};
 use super::state::STATE_BYTES;
 use super::{CHUNKS, LIMITS};
 use crate::platform::check::{Rule, Violation};
 use crate::platform::node::{Call, Machine};
 use crate::platform::world::{Id, Outcome, World};
 
-pub(in crate::platform) const MACHINE_SCENARIOS: [MachineScenario; 6] = [
+pub(in crate::platform) const MACHINE_SCENARIOS: [MachineScenario; 8] = [
     MachineScenario::Crashes,
     MachineScenario::Splits,
     MachineScenario::Merge,
     MachineScenario::ForcedRecovery,
     MachineScenario::FullStore,
     MachineScenario::Deploy,
+    MachineScenario::Withdrawals,
+    MachineScenario::TwoReleases,
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +33,8 @@ pub(in crate::platform) enum MachineScenario {
     ForcedRecovery,
     FullStore,
     Deploy,
+    Withdrawals,
+    TwoReleases,
 }
 
 impl MachineScenario {
@@ -59,6 +63,8 @@ impl World {
             MachineScenario::ForcedRecovery => self.machine_forced_recovery(),
             MachineScenario::FullStore => self.machine_full_store(),
             MachineScenario::Deploy => self.machine_deploy(),
+            MachineScenario::Withdrawals => self.machine_withdrawals(),
+            MachineScenario::TwoReleases => self.machine_two_releases(),
         }?;
         self.await_ready()?;
         self.await_snapshots(2)?;
@@ -74,14 +80,14 @@ impl World {
         let id = self.start(machine);
         // Replicas that space their snapshots share the machine with some that do not.
         let release = Release {
-            has_field: false,
             is_eager: self.pick(0..=2) == 0,
+            ..Release::default()
         };
         self.add_replica(id, release)?;
         Ok(id)
     }
 
-    fn hosts(&self) -> impl Iterator<Item = &Host> {
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &Host> {
         let running = self.nodes.iter().filter(|node| node.is_running());
         running.filter_map(|node| node.host.as_ref())
     }
@@ -89,6 +95,12 @@ impl World {
     fn send_from(&mut self, senders: &[Id]) {
         for id in self.running() {
             self.host(id).is_sending = senders.contains(&id);
+        }
+    }
+
+    fn send_failing_from(&mut self, senders: &[Id]) {
+        for id in self.running() {
+            self.host(id).sends_failing = senders.contains(&id);
         }
     }
 
@@ -274,12 +286,63 @@ impl World {
         Ok(())
     }
 
+    /// Commands fail once they are logged. Then their senders crash, at each step of a withdrawal.
+    fn machine_withdrawals(&mut self) -> Outcome {
+        self.send_failing_from(&self.running());
+        self.await_snapshots(3)?;
+        let has_halted = self.counters.get("halts") > 0;
+        self.require(
+            Rule::Availability,
+            !has_halted,
+            "a live sender's command halts",
+        )?;
+        for steps in 0..=WITHDRAWAL_STEPS {
+            let id = self.any_node();
+            self.host(id).withdrawal_fuse = Some(steps);
+            self.expect(Rule::Availability, 60, "the sender crashes", |world| {
+                world.hosts().all(|host| host.withdrawal_fuse.is_none())
+            })?;
+            if self.pick(0..=3) == 0 {
+                for id in self.running() {
+                    self.restart_replica(id)?;
+                }
+            }
+            self.await_snapshots(1)?;
+        }
+        let id = self.any_node();
+        self.restart_node(id)?;
+        self.await_ready()?;
+        self.await_snapshots(1)?;
+        self.send_failing_from(&[]);
+        Ok(())
+    }
+
+    /// One replica applies the commands on which the others fail. They send such commands, and then
+    /// it does too.
+    fn machine_two_releases(&mut self) -> Outcome {
+        let nodes = self.shuffled(self.running());
+        let lenient = Release {
+            is_lenient: true,
+            is_eager: true,
+            has_field: false,
+        };
+        self.ledger.has_lenient = true;
+        self.start_replica(nodes[0], lenient)?;
+        self.send_failing_from(&nodes[1..]);
+        self.pass(Duration::from_secs(20))?;
+        self.send_failing_from(&nodes);
+        self.pass(Duration::from_secs(10))?;
+        self.send_failing_from(&[]);
+        Ok(())
+    }
+
     /// A canary adds a field, and may be rolled back for a while before all nodes get the field.
     fn machine_deploy(&mut self) -> Outcome {
         let nodes = self.shuffled(self.running());
         let canary = Release {
             has_field: true,
             is_eager: self.chance(),
+            is_lenient: false,
         };
         self.start_replica(nodes[0], canary)?;
         self.send_from(&nodes[..1]);

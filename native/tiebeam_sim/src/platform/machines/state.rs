@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tiebeam_core::Random;
+use tiebeam_core::raft::fsm::WatchId;
 use tiebeam_core::state_machine::Digest;
 
 /// The size of an encoded state, which has several chunks and is not encoded at every checkpoint.
@@ -64,6 +65,15 @@ pub(in crate::platform) struct Ledger {
     pub(super) promised: BTreeSet<Position>,
     /// The commands that failed with an error which says that they were not applied.
     pub(super) refused: BTreeSet<u64>,
+    /// The commands whose callers got their replies.
+    pub(super) acknowledged: BTreeSet<u64>,
+    /// The commands that pass their check, and that only a lenient release can apply.
+    pub(super) failing: BTreeSet<u64>,
+    /// Whether a lenient release has run. Its replies may reflect commands that are withdrawn later.
+    pub(super) has_lenient: bool,
+    /// The key of each batch, by its revision, and the replica that has sent it, by that key.
+    pub(super) batches: BTreeMap<u64, Vec<u8>>,
+    pub(super) senders: BTreeMap<Vec<u8>, WatchId>,
     /// The number of commands in the latest snapshot, and whether any snapshot has had the field.
     pub(super) covered: u32,
     pub(super) has_field: bool,
@@ -82,6 +92,13 @@ impl Ledger {
         };
         self.steps.insert(after, (before, command));
         after
+    }
+
+    /// Records that a reply has shown this position.
+    pub(super) fn promise(&mut self, position: Position) {
+        if !self.has_lenient {
+            self.promised.insert(position);
+        }
     }
 
     /// The commands that a linearizable query must reflect.
@@ -103,6 +120,7 @@ impl Ledger {
     pub(super) fn rewind(&mut self, survivor: Position) {
         let history = self.history(survivor);
         self.promised.retain(|it| history.contains_key(it));
+        self.acknowledged = &self.acknowledged & &history.into_values().collect();
     }
 
     /// Returns what is wrong with the history that leads to `end`.
@@ -113,6 +131,8 @@ impl Ledger {
             Some("a command was applied twice")
         } else if !commands.is_disjoint(&self.refused) {
             Some("a refused command was applied")
+        } else if !commands.is_superset(&self.acknowledged) {
+            Some("an acknowledged command is lost")
         } else if !self.promised.iter().all(|it| history.contains_key(it)) {
             Some("a reply showed commands that are lost, or in another order")
         } else {
