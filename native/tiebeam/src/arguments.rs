@@ -137,6 +137,11 @@ pub(crate) enum Command {
     ///
     /// The work then starts without a state. /health names such work.
     Discard(DiscardArguments),
+    /// Remove the command at which a state machine has halted, and the rest of its batch.
+    ///
+    /// The machine's error has the arguments. Use this only if no release has ever applied the
+    /// command. Refuses if a running replica has.
+    Withdraw(WithdrawArguments),
     /// Watch membership, events and one member's traffic.
     ///
     /// Shows a live view in a terminal. Otherwise prints one line per member, then one per event.
@@ -466,6 +471,16 @@ pub(crate) struct DiscardArguments {
     pub(crate) name: String,
     /// The child's ID, as text or in Erlang syntax, or the partition's number.
     pub(crate) id: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WithdrawArguments {
+    #[command(flatten)]
+    pub(crate) member: MemberArguments,
+    /// The revision of the command's batch.
+    pub(crate) revision: u64,
+    /// The command's position in that batch, from 0.
+    pub(crate) index: usize,
 }
 
 /// An admin request for one node.

@@ -19,4 +19,5 @@ pub(crate) mod status;
 pub(crate) mod stepdown;
 pub(crate) mod voters;
 pub(crate) mod watch;
+pub(crate) mod withdraw;
 pub(crate) mod work;

@@ -89,6 +89,7 @@ fn run(command: Command) -> Result<(), Failure> {
             Command::Weight(arguments) => commands::placement::set_weight(arguments).await,
             Command::Label(arguments) => commands::placement::label(arguments).await,
             Command::Discard(arguments) => commands::discard::run(arguments).await,
+            Command::Withdraw(arguments) => commands::withdraw::run(arguments).await,
             Command::Stepdown(arguments) => commands::stepdown::run(arguments).await,
             Command::Voters(arguments) => commands::voters::run(arguments).await,
             Command::Rpc(arguments) => commands::rpc::run(arguments).await,
