@@ -4,7 +4,7 @@ defmodule Tiebeam.StateMachine.RestoreTest do
 
   import Support.Eventually
 
-  alias Support.{Bank, Replicas}
+  alias Support.Bank
   alias Tiebeam.{KV, StateMachine}
 
   @cluster __MODULE__.Cluster
@@ -12,10 +12,10 @@ defmodule Tiebeam.StateMachine.RestoreTest do
 
   setup do
     Support.SingleVoter.start(@cluster)
-    replica = start_supervised!({Bank, cluster: @cluster, name: "bank", snapshot_every: 10})
+    start_supervised!({Bank, cluster: @cluster, name: "bank", snapshot_every: 10})
     deposit(5)
     {:ok, backup} = KV.export(@cluster)
-    %{replica: replica, backup: backup}
+    %{backup: backup}
   end
 
   defp deposit(count),
@@ -29,7 +29,7 @@ defmodule Tiebeam.StateMachine.RestoreTest do
   defp await_snapshot(count),
     do: eventually(fn -> StateMachine.info(Bank).snapshot == count and length(chunks()) == 1 end)
 
-  test "a restore fences the writer of the first snapshot", %{replica: replica, backup: backup} do
+  test "a restore fences the writer of the first snapshot", %{backup: backup} do
     deposit(4)
     {:ok, _revision} = KV.put(@cluster, "tiebeam/snapshot/bank/stalled/0000", "chunk")
     assert {:ok, _restored} = KV.restore(@cluster, backup)
@@ -37,12 +37,12 @@ defmodule Tiebeam.StateMachine.RestoreTest do
     assert chunks() == []
     assert Bank.query(:total) == {:ok, 5}
 
-    # A real snapshot soon replaces the fence.
-    Replicas.advance(replica, 10_000)
-    await_snapshot(1)
+    # The next snapshot replaces the fence.
+    deposit(5)
+    await_snapshot(10)
     stop_supervised!(Bank)
     start_supervised!({Bank, cluster: @cluster, name: "bank", snapshot_every: 10})
-    assert Bank.query(:total) == {:ok, 5}
+    assert Bank.query(:total) == {:ok, 10}
   end
 
   test "a restore leaves no replaced snapshot behind", %{backup: early} do

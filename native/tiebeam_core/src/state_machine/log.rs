@@ -64,11 +64,9 @@ impl Log {
         }
     }
 
-    /// Records that the `snapshot` key holds no snapshot. Release 0.2.0 cannot read that, so a
-    /// checkpoint follows the first batch.
+    /// Records that the `snapshot` key holds no snapshot.
     pub(super) fn fence(&mut self, revision: u64) {
         self.fenced_at = revision;
-        self.recent_count = self.snapshot_every;
     }
 
     /// Returns the batches to apply next, in order.
