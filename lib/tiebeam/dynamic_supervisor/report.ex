@@ -19,6 +19,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
           | :reset
           | :handoff_failed
           | :unportable
+          | :unanswered
           | :failing
           | :unreadable
 
@@ -131,6 +132,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
   defp text(:unportable, children, text),
     do: "handed off #{children} with a value that may fail at its next use: #{text}"
+
+  defp text(:unanswered, children, _cause),
+    do: "stopped #{children} with unanswered calls, which fail"
 
   defp text(:handing_on, children, cause) do
     "failed to run #{children}; trying another node, and accepting no new partitions for a " <>

@@ -29,7 +29,7 @@ defmodule Tiebeam.Placement.Gate do
 
   alias Tiebeam.{OTP, Table}
   alias Tiebeam.Descendants.{PollTimer, Scanner}
-  alias Tiebeam.Placement.Lease
+  alias Tiebeam.Placement.{Lease, Release}
   alias Tiebeam.Registry.Reads.Listing
   alias Tiebeam.Server.Reporter
 
@@ -46,7 +46,7 @@ defmodule Tiebeam.Placement.Gate do
                 taken: 0,
                 pending: %{},
                 senders: %{},
-                admitting?: true,
+                admits: :all,
                 polling?: false
               ]
 
@@ -62,7 +62,7 @@ defmodule Tiebeam.Placement.Gate do
           server: pid,
           lease: Lease.t() | nil,
           observable?: boolean,
-          admitting?: boolean,
+          admits: :all | :urgent | :none,
           polling?: boolean,
           held: %{requests: [tuple], replies: [tuple], count: non_neg_integer} | nil,
           alias: reference | nil,
@@ -114,10 +114,15 @@ defmodule Tiebeam.Placement.Gate do
 
   # A held request gets no receipt, so its caller retries if the gate exits.
   defp admit(gate, request, from) do
-    if gate.admitting? and gate.held == nil and Lease.valid?(gate.lease),
+    if admits?(gate, request) and Lease.valid?(gate.lease),
       do: forward(gate, request, from),
       else: gate |> start_holding() |> hold_request(request, from)
   end
+
+  defp admits?(%{admits: :urgent}, {kind, _receipt, timeout, _request}),
+    do: kind == :"$tiebeam_cast" or Release.urgent?(timeout)
+
+  defp admits?(gate, _request), do: gate.admits == :all and gate.held == nil
 
   defp forward(gate, {:"$tiebeam_call", receipt, timeout, request}, {caller, _tag} = from) do
     gate = with_alias(gate)
@@ -181,7 +186,7 @@ defmodule Tiebeam.Placement.Gate do
 
   defp start_holding(gate) do
     gate = %{gate | held: gate.held || %{requests: [], replies: [], count: 0}}
-    if gate.admitting?, do: poll(gate), else: gate
+    if gate.admits == :none, do: gate, else: poll(gate)
   end
 
   defp poll(%{polling?: true} = gate), do: gate
@@ -198,7 +203,7 @@ defmodule Tiebeam.Placement.Gate do
   end
 
   defp hold_request(gate, _request, _from) do
-    if gate.held.count == @max_held and gate.admitting? do
+    if gate.held.count == @max_held and gate.admits == :all do
       Reporter.log(
         Table.Config.reporter(Lease.cluster(gate.lease)),
         :warning,
@@ -261,12 +266,13 @@ defmodule Tiebeam.Placement.Gate do
 
   def handle_info(gate, _message), do: gate
 
-  @doc "Holds new requests until `start_admitting/1`. Their callers retry if the gate exits."
+  @doc "Holds new requests until `start_admitting/2`. Their callers retry if the gate exits."
   @spec stop_admitting(t) :: t
-  def stop_admitting(gate), do: %{gate | admitting?: false}
+  def stop_admitting(gate), do: %{gate | admits: :none}
 
-  @spec start_admitting(t) :: t
-  def start_admitting(gate), do: replay(%{gate | admitting?: true})
+  @doc "With `:urgent`, each call is held until `Tiebeam.Placement.Release.urgent?/1` applies."
+  @spec start_admitting(t, :all | :urgent) :: t
+  def start_admitting(gate, which \\ :all), do: replay(%{gate | admits: which})
 
   @doc "Returns how many of the calls up to number `last` have no reply yet."
   @spec open_calls(t, last :: non_neg_integer) :: non_neg_integer

@@ -5,6 +5,9 @@ defmodule Tiebeam.Placement.Release do
 
   alias Tiebeam.Native
 
+  # The core's `MAX_URGENT`, in milliseconds.
+  @max_urgent 5_000
+
   @enforce_keys [:resource, :origin, :wake]
   defstruct @enforce_keys ++ [:timer, stop?: false]
 
@@ -40,6 +43,10 @@ defmodule Tiebeam.Placement.Release do
   @doc "Returns whether a failed handoff leaves the unit running, instead of dropping its state."
   @spec may_fail?(t | nil) :: boolean
   def may_fail?(release), do: release != nil and not release.stop?
+
+  @doc "Returns whether `:admit_urgent` applies to a call with this many milliseconds left."
+  @spec urgent?(remaining :: term) :: boolean
+  def urgent?(remaining), do: remaining <= @max_urgent
 
   @doc "Cancels the timer of a release that is no longer needed."
   @spec cancel(t) :: t

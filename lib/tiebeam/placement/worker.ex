@@ -14,8 +14,9 @@ defmodule Tiebeam.Placement.Worker do
 
   @behaviour Tiebeam.Placement.Runner
 
-  alias Tiebeam.Descendants
+  alias Tiebeam.{Descendants, Table}
   alias Tiebeam.Placement.{Gate, Lease, Runner}
+  alias Tiebeam.Server.Reporter
 
   # OTP's default `:shutdown` for a worker, in milliseconds.
   @shutdown 5_000
@@ -181,6 +182,16 @@ defmodule Tiebeam.Placement.Worker do
     send(runner.owner, {:decline, self()})
     send(runner.owner, {:kept, self(), runner.pid, runner.context.metadata})
     send(runner.owner, {:movable, self()})
+  end
+
+  @impl true
+  def unanswered(%{work: {cluster, {kind, name}}}) do
+    Reporter.log(
+      Table.Config.reporter(cluster),
+      :warning,
+      "#{inspect(cluster)}: the #{kind} #{inspect(name)} stopped its process with unanswered " <>
+        "calls, which fail"
+    )
   end
 
   @impl true

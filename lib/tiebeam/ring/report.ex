@@ -23,6 +23,9 @@ defmodule Tiebeam.Ring.Report do
   defp text(:unportable, count, [first | _]),
     do: "handed off #{count} partitions with a value that may fail at its next use: #{first}"
 
+  defp text(:unanswered, count, _partitions),
+    do: "stopped #{count} partitions with unanswered calls, which fail"
+
   defp text(:interrupted, count, _partitions) do
     "stopped #{count} partitions that could not be suspended when the lease ran out; they restart " <>
       "if it is confirmed, with their states if they have handoff/1 and were between messages"

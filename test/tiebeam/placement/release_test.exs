@@ -25,8 +25,8 @@ defmodule Tiebeam.Placement.ReleaseTest do
   defp put_read(runner, read),
     do: :sys.replace_state(runner, &%{&1 | read_state: {:erlang, :apply, [read, []]}})
 
-  defp request(runner, request),
-    do: :gen_server.send_request(runner, {:"$tiebeam_call", {self(), :receipt}, 60_000, request})
+  defp request(runner, request, timeout \\ 60_000),
+    do: :gen_server.send_request(runner, {:"$tiebeam_call", {self(), :receipt}, timeout, request})
 
   defp reply(request), do: :gen_server.wait_response(request, 30_000)
 
@@ -74,15 +74,17 @@ defmodule Tiebeam.Placement.ReleaseTest do
     assert_receive {:drained, ^runner, {:state, {1, 3}}}
   end
 
-  @tag release_timeout: 1_000
-  test "a long poll holds no other call back", %{runner: runner} do
+  @tag release_timeout: 4_000
+  test "beside a slow reply, only urgent calls are admitted", %{runner: runner} do
     {poll, from} = poll(runner)
     send(runner, {:drain, :drain})
-    assert reply(request(runner, :up)) == {:reply, 1}
+    request(runner, :up)
+    assert reply(request(runner, :up, 5_000)) == {:reply, 1}
+    assert reply(request(runner, :up, 5_200)) == {:reply, 2}
     refute_received {:drained, ^runner, _handoff}
     GenServer.reply(from, :goal)
     assert reply(poll) == {:reply, :goal}
-    assert_receive {:drained, ^runner, {:state, {1, 1}}}
+    assert_receive {:drained, ^runner, {:state, {1, 2}}}
   end
 
   @tag release_timeout: 2_000

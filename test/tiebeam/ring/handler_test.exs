@@ -209,22 +209,26 @@ defmodule Tiebeam.Ring.HandlerTest do
     end
 
     @tag :extended
-    test "a drain serves other calls while it waits for a slow reply" do
+    test "a drain serves only urgent calls while it waits for a slow reply" do
       start(Plain)
       {task, from} = defer()
       drain = Task.async(fn -> Ring.drain(@ring) end)
       eventually(fn -> Ring.members(@ring) == [] end)
-      assert call(1) == {:ok, 1}
+      patient = Task.async(fn -> call(10) end)
+      assert Ring.call(@ring, :key, 1, 8_000) == {:ok, 1}
+      assert Ring.call(@ring, :key, 1, 5_200) == {:ok, 2}
       GenServer.reply(from, :slow)
       assert Task.await(task) == {:ok, :slow}
       assert Task.await(drain, 20_000) == :ok
+      assert Task.shutdown(patient) == nil
     end
 
     test "a reply that never comes does not block a release" do
       start(Plain, release_timeout: 200)
       {task, _from} = defer()
-      assert Ring.drain(@ring) == :ok
+      log = capture_notices(@ring, fn -> assert Ring.drain(@ring) == :ok end)
       assert {:error, {:failed, _text}} = Task.await(task)
+      assert log =~ "stopped 1 partitions with unanswered calls"
     end
 
     test "a killed partition's deferred calls are not repeated" do

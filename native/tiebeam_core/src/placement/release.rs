@@ -11,9 +11,10 @@
 //! | `Stop` | it is awaited within the [plan](crate::shutdown) | the release gives up |
 //!
 //! A held request must not time out because of a slow neighbour, such as a long poll. So a unit
-//! that could serve does, until the requests that were open have ended or count as stalled. It is
-//! then held once more, and only deferred replies that outlast that hold are abandoned. A callback
-//! is never cut short, unless a stop gives up.
+//! that could serve admits its casts and its [urgent](MAX_URGENT) calls, until the requests that
+//! were open have ended or count as stalled. Other calls may be just as slow, and wait for the next
+//! owner. The unit is then held once more, and only deferred replies that outlast that hold are
+//! abandoned. A callback is never cut short, unless a stop gives up.
 //!
 //! # The host's contract
 //!
@@ -34,6 +35,9 @@ pub const MAX_HOLD: Duration = Duration::from_millis(3500);
 
 /// The same if the unit still has to move, and its next owner serves them.
 pub const MAX_FINISH: Duration = Duration::from_secs(2);
+
+/// A call is *urgent* once at most this much of its timeout is left, which is a caller's default.
+pub const MAX_URGENT: Duration = Duration::from_secs(5);
 
 /// How long a unit serves at least, so that it starts the requests that were held.
 const MIN_SERVING: Duration = Duration::from_millis(200);
@@ -73,8 +77,8 @@ pub enum Event {
     Progress,
     /// The unit could serve new requests, but earlier ones are still open.
     Waiting,
-    /// After [`Action::Hold`], no request is queued or open. After [`Action::Admit`], those that
-    /// were open then have ended.
+    /// After [`Action::Hold`], no request is queued or open. After either kind of admission, those
+    /// that were open then have ended.
     Finished,
     /// The reply to [`Action::TakeState`].
     Taken,
@@ -93,6 +97,9 @@ pub enum Action {
     Hold,
     /// Serve the held requests and the backlog again. Delete first what was stored of the state.
     Admit,
+    /// Like [`Action::Admit`], but hold each call that could be abandoned until it is
+    /// [urgent](MAX_URGENT).
+    AdmitUrgent,
     /// Start no more of the backlog, if a next owner can fetch it.
     PassOn,
     /// Start no more of the backlog, where it can be skipped. What nobody fetches is lost.
@@ -103,7 +110,7 @@ pub enum Action {
     TakeState,
     /// Store the state.
     Store,
-    /// Stop the unit, and let it run its cleanup code.
+    /// Stop the unit, and let it run its cleanup code. Log the calls that are still open.
     Stop,
     /// Kill the unit, which has not stopped in time. This ends the release.
     Kill,
@@ -289,15 +296,14 @@ impl Release {
     }
 
     /// A reply may be deferred forever, so even a drain goes on to the last hold. A stop leaves that
-    /// hold a third of the time that it waits for progress. By default all its units share the rest,
-    /// so that their long polls do not add up.
+    /// hold a third of the time that it waits for progress. Each unit gets the rest anew,
+    /// because its calls were admitted while earlier units stopped.
     fn limit_serving(&mut self, now: Instant) {
         let held = now.since(self.held_at);
         let left = match (self.progress, self.settings.timeout) {
             (None, timeout) => timeout.unwrap_or(STALL_TIMEOUT).minus(held),
-            (Some(progress), timeout) => {
-                let waited = timeout.map_or(progress.plan(now).elapsed, |_| held);
-                let left = progress.stall_timeout().divided(3).times(2).minus(waited);
+            (Some(progress), _) => {
+                let left = progress.stall_timeout().divided(3).times(2).minus(held);
                 left.min(self.shed_at.unwrap_or(now).since(now))
             }
         };
@@ -404,7 +410,7 @@ impl Release {
             Timer::Admit => {
                 self.phase = Phase::Serving;
                 self.limit_serving(now);
-                actions.push(Action::Admit);
+                actions.push(Action::AdmitUrgent);
             }
             Timer::Hold if self.phase == Phase::Postponed => {
                 self.hold(now, Phase::Holding, actions);

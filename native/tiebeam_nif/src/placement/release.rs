@@ -30,8 +30,8 @@ mirror! {
 
 mirror! {
     encode Action {
-        Hold, Admit, PassOn, Shed, Abandon, TakeState, Store, Stop, Kill, Resume, GiveUp,
-        Stalled(total),
+        Hold, Admit, AdmitUrgent, PassOn, Shed, Abandon, TakeState, Store, Stop, Kill, Resume,
+        GiveUp, Stalled(total),
     }
 }
 

@@ -71,9 +71,7 @@ impl Cause {
                 "failed to start children with their handoff states; keeping the states, and \
                  failing the health check until a rollback, a fix, or `tiebeam discard NODE NAME ID`"
             }
-            Self::Unanswered => {
-                "stopped children that had not replied to deferred calls, which fail"
-            }
+            Self::Unanswered => "stopped children with unanswered calls, which fail",
             Self::ShutdownCutShort => {
                 "killed children within their shutdown timeout, because `Ring::release_timeout` \
                  elapsed, a stop gave up or their partitions were lost"

@@ -15,13 +15,17 @@ mod value;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use tiebeam_core::placement::release::MAX_URGENT;
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
 use super::lease::Lease;
 use crate::node::process::{Permits, ReplyTo};
 use crate::util::sync::Mutex;
+use crate::util::time::{deadline_in, std_duration};
+use caller::Envelope;
 pub(crate) use caller::{Kind, Target, send};
 pub(crate) use gated::Gated;
 pub(crate) use identity::Identity;
@@ -43,6 +47,7 @@ pub(crate) struct Gate {
     concurrent: OnceLock<Permits>,
     /// The number of callbacks that have ended.
     handled: AtomicU64,
+    is_in_call: AtomicBool,
     has_new_cast: AtomicBool,
     /// Whether casts are dropped, so that a stop can still save the state.
     is_shedding: AtomicBool,
@@ -56,11 +61,39 @@ pub(crate) struct Gate {
 struct Calls {
     /// The requests that wait while the gate is closed. They have no receipts, so their callers
     /// retry when the server exits.
-    held: Option<Vec<(Term, ReplyTo)>>,
+    held: Option<Vec<Held>>,
+    /// Whether casts and urgent calls pass nevertheless.
+    admits_urgent: bool,
     /// Calls whose replies the server has deferred, with the deadlines of their callers.
     deferred: Vec<(ReplyTo, Instant)>,
     /// Whether a release no longer waits for them.
     is_abandoned: bool,
+}
+
+struct Held {
+    request: Term,
+    from: ReplyTo,
+    kind: Kind,
+    deadline: Instant,
+}
+
+impl Held {
+    fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// A caller waits for each request's reply, so none can overtake its own held one.
+    fn requeue(mut self) {
+        if !self.from.is_closed() {
+            let remaining = self.remaining();
+            Envelope::set_timeout(&mut self.request, remaining);
+            self.from.requeue(self.request);
+        }
+    }
+}
+
+fn is_urgent(kind: Kind, remaining: Duration) -> bool {
+    kind == Kind::Cast || remaining <= std_duration(MAX_URGENT)
 }
 
 impl Gate {
@@ -93,6 +126,11 @@ impl Gate {
         let (calls, now) = (self.calls.lock(), Instant::now());
         let mut deferred = calls.deferred.iter();
         deferred.any(|(from, deadline)| now < *deadline && !from.is_closed())
+    }
+
+    /// Whether a call would fail if the server stopped now.
+    pub(crate) fn has_open_calls(&self) -> bool {
+        self.is_in_call.load(Ordering::Relaxed) || self.owes_replies()
     }
 
     /// Makes the server's [value](Self::value) keep its state if it is killed between two messages.
@@ -136,32 +174,50 @@ impl Gate {
     }
 
     fn hold(&self) {
-        self.calls.lock().held.get_or_insert_default();
+        let mut calls = self.calls.lock();
+        calls.held.get_or_insert_default();
+        calls.admits_urgent = false;
     }
 
-    /// A caller waits for each request's reply, so none can overtake its own held one.
+    /// Admits urgent requests from now on. Must be repeated for those that become urgent later.
+    fn admit_urgent(&self) {
+        let mut calls = self.calls.lock();
+        calls.admits_urgent = true;
+        let held = calls.held.get_or_insert_default();
+        let urgent = held.extract_if(.., |it| is_urgent(it.kind, it.remaining()));
+        let urgent: Vec<_> = urgent.collect();
+        drop(calls);
+        urgent.into_iter().for_each(Held::requeue);
+    }
+
     fn open(&self) {
         let mut calls = self.calls.lock();
         let held = calls.held.take();
         calls.is_abandoned = false;
         drop(calls);
-        for (request, from) in held.into_iter().flatten() {
-            if !from.is_closed() {
-                from.requeue(request);
-            }
-        }
+        held.into_iter().flatten().for_each(Held::requeue);
     }
 
     /// Returns the request, unless it is held. Callers beyond `limit` time out, or retry when the
     /// server exits.
     fn admit(&self, request: Term, from: &ReplyTo, limit: usize) -> Option<Term> {
         let mut calls = self.calls.lock();
+        let admits_urgent = calls.admits_urgent;
         let Some(held) = &mut calls.held else {
             return Some(request);
         };
+        let (kind, timeout) = Envelope::read(&request)?;
+        if admits_urgent && is_urgent(kind, timeout) {
+            return Some(request);
+        }
         from.set_answered();
         if held.len() < limit {
-            held.push((request, from.observer()));
+            held.push(Held {
+                request,
+                from: from.observer(),
+                kind,
+                deadline: deadline_in(timeout),
+            });
         }
         None
     }

@@ -426,7 +426,7 @@ impl World {
                 let passes_on = false;
                 self.partition(node, slot).intake = Intake::Held { backlog, passes_on };
             }
-            Action::Admit => {
+            Action::Admit | Action::AdmitUrgent => {
                 (partition.intake, partition.is_saving) = (Intake::Open, false);
                 partition.awaited = Some(partition.deferred.clone());
                 self.counters.count("requests admitted again");

@@ -2,7 +2,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Action::{
-    Abandon, Admit, GiveUp, Hold, Kill, PassOn, Resume, Shed, Stalled, Stop, Store, TakeState,
+    Abandon, Admit, AdmitUrgent, GiveUp, Hold, Kill, PassOn, Resume, Shed, Stalled, Stop, Store,
+    TakeState,
 };
 use super::Event::{Escalated, Failed, Finished, Progress, Stored, Taken, Waiting};
 use super::*;
@@ -98,7 +99,7 @@ fn an_escalated_move_is_not_declined() {
 #[test]
 fn a_long_poll_holds_no_request_for_its_default_timeout() {
     let drain = play(CHILD, Mode::Drain, &[(1, Waiting), (9000, Finished)]);
-    let first = [(0, Hold), (2000, PassOn), (3500, Admit)];
+    let first = [(0, Hold), (2000, PassOn), (3500, AdmitUrgent)];
     let last = [(9000, Hold), (9000, PassOn), (11_000, Abandon)];
     assert_eq!(drain, [first, last].concat());
     let endless = play(CHILD, Mode::Drain, &[(1, Waiting)]);
@@ -115,7 +116,7 @@ fn a_long_poll_holds_no_request_for_its_default_timeout() {
 }
 
 #[test]
-fn long_polls_cost_a_stop_their_time_once_and_no_state() {
+fn long_polls_cost_a_stop_no_state() {
     let events = [(1, Waiting), (14_000, Finished), (31_000, Taken)];
     let log = play(CHILD, STOP, &events);
     let early = log.iter().take_while(|it| it.1 != Store);
@@ -126,19 +127,26 @@ fn long_polls_cost_a_stop_their_time_once_and_no_state() {
         time_of(&play(CHILD, STOP, &unanswered), GiveUp),
         Some(20_000)
     );
+}
 
+#[test]
+fn a_reply_of_ten_seconds_is_awaited_late_in_a_stop_too() {
     let later = Mode::Stop(StopPlan {
-        elapsed: Duration::from_secs(14),
+        elapsed: Duration::from_secs(30),
         ..StopPlan::default()
     });
-    let log = play(CHILD, later, &[(1, Waiting)]);
-    assert_eq!(time_of(&log, Abandon), Some(5700));
+    let events = [(1, Waiting), (10_000, Finished), (10_001, Finished)];
+    for mode in [Mode::Drain, STOP, later] {
+        let log = play(CHILD, mode, &events);
+        let times = [Admit, Abandon, TakeState].map(|action| time_of(&log, action));
+        assert_eq!(times, [None, None, Some(10_001)], "{mode:?}");
+    }
 }
 
 #[test]
 fn a_unit_that_was_busy_serves_as_soon_as_it_can() {
     let log = play(CHILD, Mode::Drain, &[(9000, Waiting)]);
-    assert_eq!(time_of(&log, Admit), Some(9000));
+    assert_eq!(time_of(&log, AdmitUrgent), Some(9000));
 }
 
 #[test]

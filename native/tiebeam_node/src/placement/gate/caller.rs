@@ -57,6 +57,17 @@ impl Envelope {
         Some((kind, Duration::from_millis(millis)))
     }
 
+    /// Replaces the timeout in a call to a gate.
+    pub(super) fn set_timeout(message: &mut Term, timeout: Duration) {
+        if let Term::Tuple(elements) = message
+            && let Some(element) = elements.get_mut(2)
+        {
+            *element = u32::try_from(timeout.as_millis())
+                .unwrap_or(u32::MAX)
+                .into();
+        }
+    }
+
     /// Splits a message into the envelope and its request.
     pub(super) fn open(mut message: Term) -> Option<(Self, Term)> {
         let (kind, timeout) = Self::read(&message)?;

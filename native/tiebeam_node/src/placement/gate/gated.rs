@@ -108,7 +108,9 @@ impl<S: GenServer> Callback<'_, S> {
             };
         }
         let deadline = deadline_in(call.timeout);
+        self.gate.is_in_call.store(true, Ordering::Relaxed);
         let reply = self.call(request, from, process).await;
+        self.gate.is_in_call.store(false, Ordering::Relaxed);
         if matches!(reply, Answer::Later) {
             self.gate.defer(from, deadline);
         }

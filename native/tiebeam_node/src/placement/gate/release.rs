@@ -1,13 +1,15 @@
 //! Performs the part of a release that is the same for all gated servers.
 
 use std::future::{Future, pending};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 
-use tiebeam_core::placement::release::{Action, Event};
+use tiebeam_core::placement::release::{Action, Event, SAMPLE_INTERVAL};
 use tiebeam_wire::Term;
+use tokio::time::timeout;
 
 use super::{Gate, ServerProcess};
 use crate::placement::release::Watcher;
+use crate::util::time::std_duration;
 
 /// Holds a server's requests, and lets it finish those that it has accepted.
 pub(crate) struct Draining<'a> {
@@ -79,6 +81,19 @@ impl<'a> Draining<'a> {
                     self.begin(async {
                         replied.await;
                         Event::Finished
+                    });
+                }
+                Action::AdmitUrgent => {
+                    let replied = gate.replied();
+                    self.begin(async {
+                        let (mut replied, interval) =
+                            (pin!(replied), std_duration(SAMPLE_INTERVAL));
+                        loop {
+                            gate.admit_urgent();
+                            if timeout(interval, &mut replied).await.is_ok() {
+                                return Event::Finished;
+                            }
+                        }
                     });
                 }
                 Action::Abandon => {

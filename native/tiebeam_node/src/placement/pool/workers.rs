@@ -190,10 +190,10 @@ where
             if reason == ReleaseReason::Lost || worker.server.is_suspended_without_messages() {
                 return;
             }
-            if worker.gate.owes_replies() {
+            if worker.gate.has_open_calls() {
                 warn!(
                     task = %self.spec.group(),
-                    "stopping a server that has not replied to deferred calls, which fail"
+                    "stopping a server with unanswered calls, which fail"
                 );
             }
             let (node, server) = (self.spec.node(), &worker.server);

@@ -107,7 +107,7 @@ impl Child {
             world.trace(format_args!("{:?} release > {action:?}", self.pid));
             match action {
                 Action::Hold => drain.step = Step::Holding { has_waited: false },
-                Action::Admit => {
+                Action::Admit | Action::AdmitUrgent => {
                     world.counters.count("holds lifted");
                     drain.step = Step::Serving(self.deferred.clone());
                 }
