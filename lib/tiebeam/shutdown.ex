@@ -38,8 +38,20 @@ defmodule Tiebeam.Shutdown do
 
   @doc "Returns the plan for a step that begins now."
   @spec plan(Tiebeam.name()) :: Native.stop_plan()
-  def plan(cluster) do
-    {plan, _saving?} = step(record(cluster), :read)
+  def plan(cluster), do: read(cluster, :read)
+
+  @doc "Like `plan/1`, for a ring or a supervisor. See the core's `StopPlan::for_state`."
+  @spec state_plan(Tiebeam.name()) :: Native.stop_plan()
+  def state_plan(cluster) do
+    can_store? = fn ->
+      elem(Table.Status.leader(cluster), 0) != nil or not Table.Config.group?(cluster)
+    end
+
+    read(cluster, if(Table.if_running(false, can_store?), do: :read_for_state, else: :read))
+  end
+
+  defp read(cluster, event) do
+    {plan, _saving?} = step(record(cluster), event)
     now = now()
     if stopping?(), do: plan, else: %{plan | elapsed: now - Process.get(__MODULE__, now)}
   end

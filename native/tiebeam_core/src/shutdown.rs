@@ -4,7 +4,8 @@
 //! kind of [`Step`] ends early enough to leave time for those that follow.
 //!
 //! A host may run its steps one after another, so they also share the time that they waste. A step
-//! that gives up for lack of progress shortens the wait of all later ones.
+//! that gives up for lack of progress shortens the wait of all later ones, but that of work with a
+//! state [only so far](StopPlan::for_state).
 //!
 //! ```
 //! use tiebeam_core::shutdown::{Step, StopPlan};
@@ -30,6 +31,10 @@ const MAX_STALLED: Duration = Duration::from_secs(22);
 
 /// A step waits at least this long for progress, so that a healthy one can still complete.
 const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The wasted time that counts against work with a state, which thus waits at least 7.5 s: longer
+/// than a caller does by default.
+const MAX_STALLED_FOR_STATE: Duration = Duration::from_millis(10_500);
 
 /// A kind of step, in the order in which they give way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +100,13 @@ impl StopPlan {
             elapsed: Duration::ZERO,
             stalled: Duration::ZERO,
         }
+    }
+
+    /// The plan for a ring or a supervisor, which must not lose its states to the time that other
+    /// work has wasted. Without a quorum they cannot be stored, so this does not apply.
+    pub fn for_state(mut self) -> Self {
+        self.stalled = self.stalled.min(MAX_STALLED_FOR_STATE);
+        self
     }
 
     /// Begins a step. A `timeout` that the user has set replaces the shared limit on the time
@@ -183,6 +195,11 @@ impl Progress {
         self
     }
 
+    /// Like [`Self::after_stall`], within the limit of [`StopPlan::for_state`].
+    pub(crate) fn after_stall_with_state(self, wasted: Duration) -> Self {
+        self.after_stall(wasted.min(MAX_STALLED_FOR_STATE.minus(self.stalled)))
+    }
+
     /// The plan at `now`, for a step that is watched elsewhere.
     pub fn plan(&self, now: Instant) -> StopPlan {
         StopPlan {
@@ -210,6 +227,20 @@ mod tests {
             progress = progress.plan(now).watch(now, Step::State, None);
         }
         assert!(progress.deadline() < at(25));
+    }
+
+    #[test]
+    fn work_with_a_state_waits_whatever_was_wasted() {
+        for (stalled, millis) in [(0, 18_000), (8, 10_000), (18, 7_500), (60, 7_500)] {
+            let plan = StopPlan {
+                stalled: Duration::from_secs(stalled),
+                ..StopPlan::default()
+            };
+            let progress = plan.for_state().watch(at(0), Step::State, None);
+            assert_eq!(progress.deadline(), Instant::from_millis(millis));
+            let later = progress.after_stall_with_state(Duration::from_secs(12));
+            assert_eq!(later.deadline(), Instant::from_millis(7_500));
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ impl rustler::Resource for SharedRecord {}
 #[derive(NifTaggedEnum)]
 enum EventTerm {
     Read,
+    ReadForState,
     Begin,
     Enter,
     Exit,
@@ -39,11 +40,15 @@ fn stop_record_step(
     let grace_period = Duration::from_millis(grace_period);
     let mut record = record.0.lock().unwrap_or_else(PoisonError::into_inner);
     match event {
-        EventTerm::Read => {}
+        EventTerm::Read | EventTerm::ReadForState => {}
         EventTerm::Begin => record.begin(now),
         EventTerm::Enter => record.enter(now, grace_period),
         EventTerm::Exit => record.exit(now, grace_period),
         EventTerm::Stalled(total) => record.stall(now, Duration::from_millis(total)),
     }
-    (record.plan(now, grace_period).into(), record.is_saving())
+    let mut plan = record.plan(now, grace_period);
+    if matches!(event, EventTerm::ReadForState) {
+        plan = plan.for_state();
+    }
+    (plan.into(), record.is_saving())
 }

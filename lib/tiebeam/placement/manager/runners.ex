@@ -48,6 +48,10 @@ defmodule Tiebeam.Placement.Manager.Runners do
   @doc "Returns the reason and the mode of a graceful release, given the reconciler's reason."
   @spec mode(State.t(), reason :: atom) :: {reason :: atom, Native.release_mode()}
   def mode(_state, :balance), do: {:rebalance, :optional}
+
+  def mode(%{manager: %{kind: :ring, cluster: cluster}}, :shutdown),
+    do: {:shutdown, {:stop, Shutdown.state_plan(cluster)}}
+
   def mode(state, :shutdown), do: {:shutdown, {:stop, Shutdown.plan(state.manager.cluster)}}
   def mode(state, :step_down), do: {:step_down, {:stop, Shutdown.own_plan(state.manager.cluster)}}
   def mode(_state, reason), do: {reason, :drain}

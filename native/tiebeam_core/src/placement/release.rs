@@ -371,6 +371,9 @@ impl Release {
     fn watch(&self) -> Option<Progress> {
         match self.phase {
             Phase::Taking => self.progress,
+            _ if self.settings.has_state => {
+                (self.progress).map(|it| it.after_stall_with_state(self.wasted))
+            }
             _ => self.progress.map(|it| it.after_stall(self.wasted)),
         }
     }

@@ -430,6 +430,10 @@ impl Spec {
     pub(crate) fn stop_plan(&self, began: Instant) -> StopPlan {
         let mut plan = self.cluster.stop_plan();
         plan.elapsed = plan.elapsed.max(core_duration(began.elapsed()));
+        let has_quorum = |lease: LeaseReader| !lease.remaining().is_zero();
+        if self.kind.has_partitions() && self.lease().is_some_and(has_quorum) {
+            plan = plan.for_state();
+        }
         plan
     }
 

@@ -111,8 +111,8 @@ fn a_long_poll_holds_no_request_for_its_default_timeout() {
     assert_eq!(stop[..3], first);
     assert_eq!(stop[3], (12_000, Hold));
     assert_eq!(time_of(&stop, Abandon), Some(14_000));
-    assert_eq!(time_of(&stop, GiveUp), Some(18_000));
-    assert!(stop.contains(&(18_000, Stalled(STALL_TIMEOUT))));
+    assert_eq!(time_of(&stop, GiveUp), Some(19_500));
+    assert!(stop.contains(&(19_500, Stalled(Duration::from_millis(19_500)))));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn long_polls_cost_a_stop_no_state() {
     let unanswered = [(1, Waiting), (14_000, Finished), (14_000, Taken)];
     assert_eq!(
         time_of(&play(CHILD, STOP, &unanswered), GiveUp),
-        Some(20_000)
+        Some(21_500)
     );
 }
 

@@ -290,7 +290,7 @@ impl ClusterConfig {
     /// time after which your platform kills the node.
     ///
     /// Backlogs give way first, so that states are stored and the vote is given up in time. A stop
-    /// that makes no progress ends within 25 seconds.
+    /// with one hung part ends within 25 seconds.
     pub fn shutdown_grace_period(mut self, time: Duration) -> Self {
         self.shutdown_grace_period = time;
         self

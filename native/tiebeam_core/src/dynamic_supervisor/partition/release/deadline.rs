@@ -17,8 +17,8 @@ impl Partition {
     pub(super) fn drain_mode(&self) -> Mode {
         let release = self.release.as_ref();
         match release.and_then(|release| release.progress) {
-            Some(mut progress) => {
-                progress.stalled(self.now);
+            Some(progress) => {
+                let progress = progress.after_stall_with_state(progress.idle(self.now));
                 Mode::Stop(progress.plan(self.now))
             }
             None if release.is_some_and(|release| release.is_optional) => Mode::Optional,
