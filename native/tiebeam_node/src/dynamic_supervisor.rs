@@ -172,8 +172,10 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// A parked child keeps its process, with its pid, mailbox and links. Its server is dropped without
 /// `terminate`, with the tasks that it owns, and its timers are cancelled. When the lease returns,
 /// the factory builds the server from its state, and `init` runs again in the same process. As after
-/// a move, it finds no monitors and no [`pg`](crate::Pg) memberships. If it fails, the child restarts
-/// from that state.
+/// a move, it finds no monitors and no [`pg`](crate::Pg) memberships, and what the child has left
+/// running no longer reaches it: its earlier [senders](Process::sender) fail, and so do messages to
+/// it through an earlier clone of [`Process::node`]. If `init` fails, the child restarts from that
+/// state.
 ///
 /// A child without a handoff is suspended with the local processes that are linked to it, including
 /// their supervision trees. It is killed if one of them is a [`ThreadProcess`](crate::ThreadProcess).

@@ -13,6 +13,7 @@ pub(crate) mod function;
 pub(crate) mod gen_server;
 mod hub;
 pub(crate) mod loss;
+mod origin;
 mod pending;
 pub(crate) mod process;
 pub(crate) mod request;
@@ -46,21 +47,22 @@ pub use api::Arguments;
 use background::BackgroundTasks;
 pub use event::{NodeEvent, NodeEvents};
 use extensions::Extensions;
+use origin::Origin;
 pub(crate) use pending::PendingRequest;
 
 /// A node in an Erlang cluster. Clones are handles to the same node, which runs until
 /// [`Node::stop`].
 #[derive(Clone)]
-pub struct Node(Arc<Inner>);
+pub struct Node(Arc<Inner>, Origin);
 
 /// A handle that does not keep the node alive. Use it in functions that the node itself holds.
 #[derive(Clone)]
-pub struct WeakNode(Weak<Inner>);
+pub struct WeakNode(Weak<Inner>, Origin);
 
 impl WeakNode {
     /// Returns the node, if it still exists.
     pub fn upgrade(&self) -> Option<Node> {
-        self.0.upgrade().map(Node)
+        Some(Node(self.0.upgrade()?, self.1.clone()))
     }
 }
 
@@ -124,7 +126,7 @@ impl Node {
 
     /// Returns a handle that does not keep the node alive.
     pub fn downgrade(&self) -> WeakNode {
-        WeakNode(Arc::downgrade(&self.0))
+        WeakNode(Arc::downgrade(&self.0), self.1.clone())
     }
 
     /// The node's name, `alive@host`.

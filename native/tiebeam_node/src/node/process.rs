@@ -344,9 +344,7 @@ impl Process {
         to: impl Into<Destination>,
         message: impl Into<Term>,
     ) -> Result<(), SendError> {
-        self.node
-            .router()
-            .send(&self.entry, self.pid(), to.into(), message.into())
+        self.node.send_from(&self.entry, to.into(), message.into())
     }
 
     /// Sends a message with backpressure, like a BEAM process: waits while more than
@@ -365,7 +363,7 @@ impl Process {
         let (to, message) = (to.into(), message.into());
         let router = self.node.router();
         router.wait_for_capacity(self.pid(), &to, &message).await;
-        router.send(&self.entry, self.pid(), to, message)
+        self.send(to, message)
     }
 
     /// Sends any serializable value, encoded as in [`Process::call`].

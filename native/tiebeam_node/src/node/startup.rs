@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::node::background::BackgroundTasks;
 use crate::node::extensions::Extensions;
 use crate::node::hub::{NodeHub, Running};
+use crate::node::origin::Origin;
 use crate::node::router::Router;
 use crate::node::runtime::Runtime;
 use crate::node::{Inner, Node};
@@ -38,7 +39,7 @@ impl Node {
             config.limits.clone(),
             rand::random(),
         );
-        let node = Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             begin: Instant::now(),
             router,
             runtime,
@@ -49,7 +50,8 @@ impl Node {
             stopped: watch::Sender::new(false),
             pg: otp::pg::Scopes::default(),
             extensions: Extensions::default(),
-        }));
+        });
+        let node = Self(inner, Origin::default());
         node.install();
         otp::start(&node);
         let _ = node.0.global.set(global::start(&node, (&config).into()));
@@ -66,7 +68,7 @@ impl Node {
         let weak = Arc::downgrade(&self.0);
         self.router().set_dial(Box::new(move |peer| {
             let Some(inner) = weak.upgrade() else { return };
-            let node = Self(inner);
+            let node = Self(inner, Origin::default());
             let runtime = Arc::clone(node.runtime());
             runtime.set_networked();
             runtime.serve(async move {
@@ -83,7 +85,7 @@ impl Node {
         let weak = Arc::downgrade(&self.0);
         self.router().set_starter(Box::new(move |spawned| {
             if let Some(inner) = weak.upgrade() {
-                Self(inner).start_function(spawned);
+                Self(inner, Origin::default()).start_function(spawned);
             }
         }));
     }

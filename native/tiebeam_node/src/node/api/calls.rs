@@ -95,6 +95,7 @@ impl Node {
         mark: Option<&'static str>,
     ) -> Result<Term, CallError> {
         let to = self.resolve_local(to)?;
+        self.check_origin(process, &to)?;
         if matches!(&to, Destination::Pid(pid) if gen_server::is_serving(pid)) {
             return Err(CallError::CallingSelf);
         }

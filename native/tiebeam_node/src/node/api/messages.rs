@@ -1,10 +1,13 @@
 //! Sending messages and exit signals from the node.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use tiebeam_wire::{Pid, Term};
 
 use crate::node::Node;
 use crate::node::error::SendError;
+use crate::node::process::entry::Entry;
 use crate::node::process::{Destination, encoded};
 
 impl Node {
@@ -17,13 +20,17 @@ impl Node {
         to: impl Into<Destination>,
         message: impl Into<Term>,
     ) -> Result<(), SendError> {
-        let router = self.router();
-        router.send(
-            router.caller_entry(),
-            router.caller(),
-            to.into(),
-            message.into(),
-        )
+        self.send_from(self.router().caller_entry(), to.into(), message.into())
+    }
+
+    pub(in crate::node) fn send_from(
+        &self,
+        from: &Arc<Entry>,
+        to: Destination,
+        message: Term,
+    ) -> Result<(), SendError> {
+        self.check_origin(from, &to)?;
+        self.router().send(from, &from.pid, to, message)
     }
 
     /// Sends any serializable value, encoded as in [`Node::call`].

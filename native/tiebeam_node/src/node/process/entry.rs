@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use tiebeam_wire::{Atom, Pid, Reference, Term};
 
@@ -38,6 +38,8 @@ pub(crate) struct Entry {
     pub(crate) is_waiting: AtomicBool,
     /// Whether the process is notified of oversized messages to its pid.
     pub(crate) reports_oversized: AtomicBool,
+    /// See [`Process::begin_start`](super::Process::begin_start).
+    pub(crate) starts: AtomicU32,
     /// The leases without which the process neither runs nor replies.
     pub(crate) leases: Leases,
     /// Held while enqueuing a message from this process; see [`Entry::sending`].
@@ -91,6 +93,7 @@ impl Entry {
             is_aborted: AtomicBool::new(false),
             is_waiting: AtomicBool::new(false),
             reports_oversized: AtomicBool::new(false),
+            starts: AtomicU32::new(0),
             leases: Leases::default(),
             sending: Mutex::new(()),
             state: Mutex::new(state),

@@ -21,7 +21,7 @@ use crate::term::typed;
 /// Erlang guarantees ordering per pair of processes, not per task. Messages and replies from a
 /// process and all of its senders reach each receiver in the order in which they were sent.
 /// [`Node::send`] sends as the node, so it is not ordered with them. Once the process has exited,
-/// nothing is sent.
+/// or a supervised child has been rebuilt after an outage, nothing is sent.
 ///
 /// ```
 /// # use tiebeam_node::{Answer, GenServer, Process, ReplyTo};
@@ -121,10 +121,8 @@ impl Sender {
             .await
     }
 
-    pub(super) fn send_term(&self, to: Destination, message: Term) -> Result<(), SendError> {
-        self.node
-            .router()
-            .send(&self.entry, &self.entry.pid, to, message)
+    fn send_term(&self, to: Destination, message: Term) -> Result<(), SendError> {
+        self.node.send_from(&self.entry, to, message)
     }
 
     /// Sends a reply. Replies from system processes are accepted even if the send queue is full,

@@ -215,7 +215,9 @@ impl Pending {
         if is_tick && owner.entry.mailbox.push(tick()).is_ok() {
             return Ok(());
         }
-        owner.send_term(self.to.clone(), self.message.clone())
+        // The timers outlast a rebuild of their process, which revokes its senders.
+        let (to, message) = (self.to.clone(), self.message.clone());
+        (owner.node.router()).send(&owner.entry, owner.pid(), to, message)
     }
 }
 

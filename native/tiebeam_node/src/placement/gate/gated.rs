@@ -183,6 +183,7 @@ impl<S: GenServer> Gated<S> {
         };
         let server = rebuild(state).map_err(|error| exit_reason(error.to_string()))?;
         // `init` expects a new process, and would double these.
+        process.begin_start();
         process.node().leave_pg_groups(process.pid());
         let monitors: Vec<_> = process.entry().state().monitoring.keys().cloned().collect();
         monitors.iter().for_each(|it| process.demonitor(it));
@@ -204,6 +205,9 @@ impl<S: GenServer> GenServer for Gated<S> {
             .is_server
             .store(self.has_replicas, Ordering::Release);
         (self.gate.concurrent).get_or_init(|| process.permits().clone());
+        if self.rebuild.is_some() {
+            process.begin_start();
+        }
         let mut callback = self.begin_callback(process).await?;
         callback.server().init(process).await?;
         callback.end(false);

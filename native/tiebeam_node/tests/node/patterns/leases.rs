@@ -149,6 +149,20 @@ async fn extended_parked_children_keep_their_processes_and_messages() {
     }
     assert_eq!((pids(), control.running_tasks()), (before, 4));
     assert_eq!(fixture.nodes[2].pg().unwrap().members("probes").len(), 4);
+    let handles = std::mem::take(&mut *control.handles.lock().unwrap());
+    // The busy child was rebuilt too, because it has lost its helper.
+    assert_eq!(handles.len(), 8);
+    for (index, (sender, node)) in handles.iter().enumerate() {
+        let (pid, helper) = (sender.pid(), node.spawn_anonymous().unwrap());
+        let sent = [
+            sender.cast(pid, &()).is_ok(),
+            node.cast(pid, &()).is_ok(),
+            helper.sender().cast(pid, &()).is_ok(),
+            (node.call::<_, u64>(pid, &Request::Padding, DEADLINE).await).is_ok(),
+        ];
+        assert_eq!(sent, [index >= 4; 4], "start {index}");
+        node.send(helper.pid(), Term::atom("other")).unwrap();
+    }
     fixture.stop().await;
 }
 

@@ -1,11 +1,12 @@
 //! A supervised counter that blocks, fails and calls its neighbours on request.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use serde::{Deserialize, Serialize};
 use tiebeam_node::{
-    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, PoolSettings,
-    Process, ReplyTo, Restart, WorkerPool,
+    Answer, ClusterChild, ClusterChildError, DynamicSupervisor, Flow, GenServer, Node,
+    PoolSettings, Process, ReplyTo, Restart, Sender, WorkerPool,
 };
 use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, JoinSet};
@@ -47,6 +48,8 @@ pub(super) struct Control {
     pub(super) fails_starts: AtomicBool,
     /// Whether `init` spawns a task, and joins the `pg` group "probes".
     pub(super) spawns_in_init: AtomicBool,
+    /// What each `init` could have passed to a task.
+    pub(super) handles: Mutex<Vec<(Sender, Node)>>,
     /// The number of requests that are blocked.
     pub(super) blocked: AtomicUsize,
     /// The number of casts that linked pools have begun.
@@ -122,6 +125,8 @@ impl GenServer for Probe {
     async fn init(&mut self, process: &Process) -> Result<(), Term> {
         if self.control.spawns_in_init.load(SeqCst) {
             self.spawn();
+            let handles = (process.sender(), process.node().clone());
+            self.control.handles.lock().unwrap().push(handles);
             let pg = process.node().pg().unwrap();
             pg.join("probes", process.pid()).unwrap();
         }
@@ -200,6 +205,7 @@ pub(super) fn probes(cluster: &ClusterHandle, name: &str) -> (DynamicSupervisor,
     let control = Arc::new(Control {
         fails_starts: AtomicBool::new(false),
         spawns_in_init: AtomicBool::new(false),
+        handles: Mutex::default(),
         blocked: AtomicUsize::new(0),
         jobs: AtomicUsize::new(0),
         unblock: Semaphore::new(0),
