@@ -29,6 +29,7 @@ const MAX_TREE_DEPTH: usize = 32;
 #[derive(NifMap)]
 struct FactsTerm {
     phase: PhaseTerm,
+    has_state: bool,
     interrupted: bool,
     displaced: bool,
     missing_code: bool,
@@ -55,6 +56,7 @@ fn classify_exit(reason: Term<'_>, term: FactsTerm) -> NifResult<Term<'_>> {
         (None, _) => ExitReason::Other,
     };
     let mut facts = ExitFacts::new(shape, phase);
+    facts.has_state = term.has_state;
     (facts.is_interrupted, facts.is_displaced) = (term.interrupted, term.displaced);
     (facts.is_code_missing, facts.is_link_warned) = (term.missing_code, term.link_warned);
     facts.classify().to_term(reason.get_env())

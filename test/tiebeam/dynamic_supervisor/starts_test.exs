@@ -235,6 +235,19 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     end
   end
 
+  for step <- [:init, :continue] do
+    test "a normal exit consumes the state: #{step}", %{supervisor: supervisor} do
+      {:ok, _pid} = start(supervisor, 1)
+      assert call(supervisor, 1, :up) == {:ok, 1}
+      intercept(unquote(step))
+      move(supervisor)
+      assert_receive {:starting, 1, pid}
+      Counter.hook(nil)
+      unblock(pid, fn -> exit(:normal) end)
+      assert call(supervisor, 1, :get) == {:ok, 0}
+    end
+  end
+
   @tag options: [release_timeout: 200]
   test "a drain outlasts the release timeout", %{supervisor: supervisor} do
     {:ok, pid} = start(supervisor, 1)

@@ -14,6 +14,7 @@ defmodule Tiebeam.Placement.Manager.CrashLoops do
 
   @facts %{
     phase: :run,
+    has_state: false,
     interrupted: false,
     displaced: false,
     missing_code: false,

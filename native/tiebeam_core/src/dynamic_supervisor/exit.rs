@@ -46,6 +46,8 @@ pub struct ExitFacts<'a> {
     pub reason: ExitReason<'a>,
     /// How far the child had come.
     pub phase: Phase,
+    /// Whether the start had a handoff state. The child may then find that its work is over.
+    pub has_state: bool,
     /// Whether the host stopped or killed the child on its own initiative.
     pub is_interrupted: bool,
     /// Whether another process has won the child's name.
@@ -69,6 +71,11 @@ impl<'a> ExitFacts<'a> {
     /// Classifies the exit.
     pub fn classify(&self) -> Exit {
         use ExitReason::{Atom, Tagged};
+        let is_done = match self.reason {
+            Atom(reason) => matches!(reason, "normal" | "shutdown"),
+            Tagged(tag, detail) => tag == "shutdown" && DONE.contains(&detail),
+            ExitReason::Other => false,
+        };
         match (self.phase, self.reason) {
             _ if self.is_interrupted => Exit::Interrupted,
             _ if self.is_displaced => Exit::Displaced,
@@ -76,13 +83,12 @@ impl<'a> ExitFacts<'a> {
             (_, Tagged("shutdown", "killed")) => Exit::Interrupted,
             (Phase::Start, Atom("ignore")) => Exit::Ignored,
             (Phase::Start | Phase::Continue, Tagged("already_started", _)) => Exit::NameTaken,
-            (Phase::Start, _) => self.failure(),
+            (Phase::Start, _) if !(is_done && self.has_state) => self.failure(),
             (_, Atom("normal")) => Exit::Normal,
             (_, Atom("shutdown" | "killed")) if self.is_link_warned => Exit::Interrupted,
             (_, Tagged("shutdown", "name_conflict")) => Exit::Displaced,
             (_, Tagged("shutdown", "registry_stopped" | "cluster_stopped")) => Exit::Interrupted,
-            (_, Atom("shutdown")) => Exit::Shutdown,
-            (_, Tagged("shutdown", detail)) if DONE.contains(&detail) => Exit::Shutdown,
+            _ if is_done => Exit::Shutdown,
             (_, Tagged("shutdown", _)) => Exit::Aborted,
             _ => self.failure(),
         }
@@ -135,6 +141,21 @@ mod tests {
             let phases = [Phase::Start, Phase::Continue, Phase::Run];
             let exits = phases.map(|phase| ExitFacts::new(reason, phase).classify());
             assert_eq!(exits, expected, "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn a_start_with_a_state_may_end_normally() {
+        for (reason, expected) in [
+            (Atom("normal"), Exit::Normal),
+            (Atom("shutdown"), Exit::Shutdown),
+            (Tagged("shutdown", "done"), Exit::Shutdown),
+            (Tagged("shutdown", "no_database"), Exit::StartFailed),
+            (Other, Exit::StartFailed),
+        ] {
+            let mut facts = ExitFacts::new(reason, Phase::Start);
+            facts.has_state = true;
+            assert_eq!(facts.classify(), expected, "{reason:?}");
         }
     }
 

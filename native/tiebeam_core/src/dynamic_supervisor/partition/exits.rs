@@ -24,6 +24,9 @@ impl Partition {
             return;
         };
         let was_stopped = matches!(child.process, Process::Stopping(_) | Process::Killed);
+        let is_done = matches!(exit, Exit::Normal | Exit::Shutdown);
+        // The child has read its state, and has found nothing left to do.
+        let consumes_state = is_done && child.process == Process::Starting && child.state.is_some();
         let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
         (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
         (child.is_kept, child.has_stalled) = (false, false);
@@ -41,6 +44,7 @@ impl Partition {
             }
             Record::Creating | Record::Stored => {
                 match exit {
+                    _ if consumes_state => self.forget_state(id),
                     Exit::Interrupted if had_state => self.drop_state(id, DropCause::Interrupted),
                     Exit::Displaced if had_state => self.drop_state(id, DropCause::Conflict),
                     Exit::Crashed if had_state => self.notify(id, Notice::CrashedWithState),
@@ -240,11 +244,15 @@ impl Partition {
     }
 
     pub(super) fn drop_state(&mut self, id: &ChildId, cause: DropCause) {
+        self.forget_state(id);
+        self.notify(id, Notice::StateDropped(cause));
+    }
+
+    fn forget_state(&mut self, id: &ChildId) {
         if let Some(child) = self.children.get_mut(id) {
             (child.state, child.is_unsaved) = (None, false);
         }
         self.discard_stored_states(id);
-        self.notify(id, Notice::StateDropped(cause));
     }
 
     pub(super) fn on_healthy(&mut self, id: &ChildId) {

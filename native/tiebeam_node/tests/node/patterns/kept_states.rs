@@ -1,6 +1,9 @@
 //! The states of children through joins, large handoffs and a release that cannot read them.
 
-use tiebeam_node::{ChildError, ClusterChild, ClusterChildError, Rebalance, Restart, TaskMember};
+use tiebeam_node::{
+    Answer, ChildError, ClusterChild, ClusterChildError, GenServer, Process, Rebalance, ReplyTo,
+    Restart, TaskMember,
+};
 
 use super::probe::*;
 use super::*;
@@ -118,6 +121,44 @@ async fn large_state_is_handed_off_and_deleted() {
         keys.is_empty().then_some(())
     };
     testing::eventually("the deletion of the states", is_clean).await;
+    node.stop().await;
+}
+
+/// A session that ends in `init` if it has expired, as it has after a move.
+struct Session(bool);
+
+impl GenServer for Session {
+    type Call = ();
+    type Cast = ();
+    type Reply = bool;
+
+    async fn init(&mut self, _: &Process) -> Result<(), Term> {
+        match self.0 {
+            true => Err(Term::atom("normal")),
+            false => Ok(()),
+        }
+    }
+
+    async fn handle_call(&mut self, (): (), _: &ReplyTo, _: &Process) -> Answer<bool> {
+        Answer::Reply(self.0)
+    }
+
+    fn state(&self) -> Term {
+        Term::atom("true")
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn normal_exit_in_init_consumes_the_state() {
+    let (node, cluster) = single_node().await;
+    let sessions = cluster.dynamic_supervisor("sessions");
+    let sessions = sessions.factory("session", Session).handoff("session");
+    let member = sessions.start().unwrap();
+    let child = ClusterChild::new("session", &false);
+    sessions.start_child(0, child).await.unwrap();
+    with_deadline("the drain", member.drain()).await;
+    sessions.start().unwrap();
+    assert!(!sessions.call::<_, bool>(0, &(), DEADLINE).await.unwrap());
     node.stop().await;
 }
 

@@ -54,3 +54,15 @@ fn discard_refuses_a_child_that_runs_or_does_not_exist() {
         assert_eq!(effects, [Effect::Reply(1, id(child), reply)]);
     }
 }
+
+#[test]
+fn normal_exit_in_a_start_consumes_the_state() {
+    for exit in [Exit::Normal, Exit::Shutdown] {
+        let mut host = Host::load(1, Restart::Permanent, vec![batch()]);
+        let effects = host.fail(exit);
+        let prune = StoreRequest::Prune(vec![Batch::new(vec![0], Vec::new())]);
+        assert_eq!(store_request(&effects), Some(&prune));
+        assert_eq!(starts_with_state(&effects), Some(false));
+        assert!(!effects.iter().any(|it| matches!(it, Effect::Notify(..))));
+    }
+}
