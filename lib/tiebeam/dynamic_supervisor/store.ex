@@ -28,15 +28,19 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   @lock_stride 256
 
   @enforce_keys [:partition_id, :owner, :lease]
-  defstruct @enforce_keys ++ [:reservation, lock: 0]
+  defstruct @enforce_keys ++ [:reservation, lock: 0, fills?: false]
 
-  @typedoc "`reservation` is the token of the lock with the index `lock`."
+  @typedoc """
+  `reservation` is the token of the lock with the index `lock`. With `fills?`, states may use all
+  free space.
+  """
   @type t :: %__MODULE__{
           partition_id: partition_id,
           owner: pid,
           lease: Lease.t() | nil,
           reservation: Leader.token() | nil,
-          lock: non_neg_integer
+          lock: non_neg_integer,
+          fills?: boolean
         }
 
   @type partition_id :: {Tiebeam.name(), Registry.name(), Tiebeam.Ring.partition()}
@@ -125,7 +129,12 @@ defmodule Tiebeam.DynamicSupervisor.Store do
   defp perform(store, {:save, batch}), do: perform(store, {:save_part, batch, 0})
 
   defp perform(store, {:save_part, batch, following}) do
-    options = %{bulk_prefix: "tiebeam/handoff/", bulk_following: following}
+    options = %{
+      bulk_prefix: "tiebeam/handoff/",
+      bulk_following: following,
+      bulk_fills: store.fills?
+    }
+
     write(store, put_batch(store, batch), options, @save_timeout)
   end
 

@@ -88,7 +88,12 @@ defmodule Tiebeam.Ring.Store do
       command = {:put, key, Codec.encode(value), :anything}
 
       retry(partition, fn ->
-        if cancelled?.(), do: :cancelled, else: write(partition, command, options)
+        options = Map.put(options, :bulk_fills, Partition.fills?(partition.cell))
+
+        with :full <- if(cancelled?.(), do: :cancelled, else: write(partition, command, options)) do
+          Partition.report(partition, :store_full)
+          :retry
+        end
       end)
     end
 
@@ -191,6 +196,7 @@ defmodule Tiebeam.Ring.Store do
 
     case Raft.request(config.cluster, {:with, command, options}, @timeout) do
       {:done, _revision} -> :ok
+      {:full, _limit} when elem(command, 0) == :put -> :full
       _failure -> :retry
     end
   end

@@ -28,7 +28,7 @@ mod atoms {
         put, delete, get, list, watch, unwatch, acquire, renew, release, update, holder, members, step_down,
         add_voter, remove_voter, force_new_group, latest_log, advance_tokens,
         anything, revision, value, linear, local, at_least,
-        lock, singleton, name, with, fence, retention, bulk_prefix, bulk_following, session, reacquire,
+        lock, singleton, name, with, fence, retention, bulk_prefix, bulk_following, bulk_fills, session, reacquire,
         until_advance, restore,
         // Replies.
         done, differs, held, not_held, values, no_leader, unknown, busy, too_long, full, no_member,
@@ -169,6 +169,7 @@ pub(crate) fn options(event: Term<'_>) -> NifResult<RequestOptions> {
         options.retention = get(atoms::retention()).map(retention).transpose()?;
         options.bulk_prefix = get(atoms::bulk_prefix()).map(octets).transpose()?;
         options.bulk_following = get(atoms::bulk_following()).map_or(Ok(0), |it| it.decode())?;
+        options.bulk_fills = get(atoms::bulk_fills()).map_or(Ok(false), |it| it.decode())?;
     }
     Ok(options)
 }

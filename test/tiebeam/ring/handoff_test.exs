@@ -60,6 +60,17 @@ defmodule Tiebeam.Ring.HandoffTest do
     assert capture_log(&stop/0) =~ "handoff failed: state too large"
   end
 
+  @tag :extended
+  test "a stop without a successor fills the store, and says when it is full" do
+    start(Handoff, partitions: 10, release_timeout: 5_000)
+    keys = Enum.uniq_by(1..200, &Ring.partition_for(@ring, &1))
+    value = :binary.copy(<<7>>, 7_000_000)
+    for key <- keys, do: assert(call(key, {:put, value}) == {:ok, :ok})
+    assert capture_log(&stop/0) =~ ~r/states of 1 partitions.*the key-value store is full/
+    start(Handoff, partitions: 10)
+    assert Enum.count(keys, &(get(&1) == {:ok, value})) == 9
+  end
+
   test "a value that works on one VM only fails a drain, and costs a stop no state" do
     start(Handoff)
     assert call(1) == {:ok, 1}

@@ -18,6 +18,14 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Peers do
   def read(%{cluster: cluster, name: name}),
     do: Table.if_running([], fn -> Manager.peers(cluster, :ring, name) end)
 
+  @doc "Returns whether another node would take over a released partition."
+  @spec successor?(Config.t()) :: boolean
+  def successor?(%{cluster: cluster, name: name}) do
+    Table.if_running(false, fn ->
+      Manager.successor?(cluster, name, Manager.policy(cluster, :ring, name), [node()])
+    end)
+  end
+
   @doc "Returns whether the children that have stayed behind must leave this node."
   @spec evict?(State.t()) :: boolean
   def evict?(%{config: %{cluster: cluster, name: name}}) do

@@ -363,11 +363,13 @@ impl Driver {
         let store = Arc::clone(&self.store);
         let partitions = Arc::clone(&self.context.partitions);
         let has_states = matches!(request, StoreRequest::Save(_) | StoreRequest::SavePart(..));
+        let is_stop = self.slot.control.borrow().stop_began.is_some();
+        let fills = has_states && is_stop && !partitions.settings.ring_spec.has_successor();
         self.store_call = Some(Box::pin(async move {
             if let Some(registered) = registered {
                 let _ = registered.await;
             }
-            let reply = store.execute(request).await?;
+            let reply = store.execute(request, fills).await?;
             partitions
                 .writes
                 .fetch_add(has_states.into(), Ordering::Relaxed);

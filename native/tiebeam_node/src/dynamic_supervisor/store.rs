@@ -70,10 +70,13 @@ impl Store {
         }
     }
 
+    /// If it `fills`, a state may use all free space.
     pub(super) async fn execute(
         &self,
         request: StoreRequest,
+        fills: bool,
     ) -> Result<StoreReply, LeadershipError> {
+        let bulk = || self.fenced().bulk(STATES).filling(fills);
         match request {
             StoreRequest::Load(ids) => return self.load(ids).await,
             StoreRequest::ReadReservation(_) => return self.reserved().map(StoreReply::Reserved),
@@ -85,14 +88,9 @@ impl Store {
             StoreRequest::Delete(id) | StoreRequest::Abandon(id) => {
                 self.record(self.kv(self.fenced()).delete(self.child_key(&id)).await?);
             }
-            StoreRequest::Save(batch) => {
-                self.put_batch(batch, self.fenced().bulk(STATES.to_vec()))
-                    .await?
-            }
+            StoreRequest::Save(batch) => self.put_batch(batch, bulk()).await?,
             StoreRequest::SavePart(batch, following) => {
-                let options = self.fenced().bulk(STATES.to_vec());
-                self.put_batch(batch, options.followed_by(following))
-                    .await?
+                self.put_batch(batch, bulk().followed_by(following)).await?
             }
             StoreRequest::Prune(batches) => {
                 for batch in batches {

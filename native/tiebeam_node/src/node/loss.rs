@@ -23,6 +23,7 @@ pub(crate) enum Cause {
     LeaseLost,
     NoOwner,
     HandoffFailed,
+    StoreFull,
 }
 
 impl fmt::Display for Cause {
@@ -37,6 +38,7 @@ impl fmt::Display for Cause {
             Self::LeaseLost => "this node lost its lease, and another node may have taken over",
             Self::NoOwner => "no other node took over",
             Self::HandoffFailed => "the handoff failed",
+            Self::StoreFull => "the handoff failed: the key-value store is full",
         })
     }
 }

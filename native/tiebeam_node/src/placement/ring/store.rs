@@ -5,7 +5,7 @@
 //! which are deleted in the background, or else by the next load or save.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use tiebeam_core::dynamic_supervisor::parts::{self, Part};
@@ -43,6 +43,10 @@ pub(super) struct Store {
     kv: Kv,
     lease: Arc<Lease>,
     written: AtomicU64,
+    /// Whether the state may use all free space.
+    pub(super) fills: AtomicBool,
+    /// Whether the last write has found no room.
+    pub(super) is_full: AtomicBool,
 }
 
 fn ring_prefix(ring: &Name) -> Vec<u8> {
@@ -90,6 +94,8 @@ impl Store {
             kv: spec.cluster.kv().timeout(TIMEOUT),
             lease,
             written: AtomicU64::new(0),
+            fills: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
         }
     }
 
@@ -198,8 +204,11 @@ impl Store {
 
     async fn put(&self, key: &[u8], value: &Term, set: impl Fn(RequestOptions) -> RequestOptions) {
         let put = || async {
-            let kv = self.kv.with_options(set(self.fenced()));
-            kv.put_term(key, value).await
+            let options = set(self.fenced()).filling(self.fills.load(Relaxed));
+            let result = self.kv.with_options(options).put_term(key, value).await;
+            let is_full = matches!(result, Err(LeadershipError::Full(_)));
+            self.is_full.store(is_full, Relaxed);
+            result
         };
         self.retry(put).await;
         self.written.fetch_add(1, Relaxed);

@@ -75,7 +75,7 @@ impl Partition {
         if !self.is_suspended && self.children.values().any(is_awaited) {
             return;
         }
-        let cause = match release.is_store_full {
+        let cause = match release.is_store_full || release.large.is_rejected {
             true => DropCause::StoreFull,
             false => DropCause::NotStored,
         };

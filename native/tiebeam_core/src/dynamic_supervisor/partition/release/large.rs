@@ -25,6 +25,8 @@ pub(in super::super) struct LargeStates {
     /// When the first of them was queued, or a part was last stored.
     progress: Instant,
     write: Option<Write>,
+    /// Whether the store has had no room for the last part.
+    pub(super) is_rejected: bool,
     /// The keys of parts that must be deleted.
     abandoned: Vec<Vec<u8>>,
 }
@@ -49,6 +51,7 @@ impl LargeStates {
             queued: BTreeSet::new(),
             progress: now,
             write: None,
+            is_rejected: false,
             abandoned: Vec::new(),
         }
     }
@@ -147,7 +150,7 @@ impl Partition {
         let Some(large) = self.release.as_mut().map(|release| &mut release.large) else {
             return;
         };
-        large.progress = self.now;
+        (large.progress, large.is_rejected) = (self.now, false);
         if let Some(write) = large.write.take_if(|_| is_last) {
             self.on_states_saved(&[write.id]);
         } else if let Some(write) = &mut large.write {
@@ -156,6 +159,9 @@ impl Partition {
     }
 
     pub(in super::super) fn on_part_rejected(&mut self) {
+        if let Some(release) = &mut self.release {
+            release.large.is_rejected = true;
+        }
         self.set_release_timer(ReleaseTimer::SavePart, RETRY_DELAY);
     }
 

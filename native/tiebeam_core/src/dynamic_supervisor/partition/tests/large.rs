@@ -93,7 +93,7 @@ fn large_state_follows_small_ones_and_is_deleted_after_its_start() {
 #[test]
 fn stop_drops_a_state_without_room_and_the_next_owner_deletes_its_parts() {
     let (batches, effects) = release(&mut Host::running(2, Restart::Permanent), STOP, 2);
-    assert_eq!(dropped(&effects), [(id(0), DropCause::NotStored)]);
+    assert_eq!(dropped(&effects), [(id(0), DropCause::StoreFull)]);
     assert_eq!(receive(batches), (None, 2));
 }
 

@@ -105,6 +105,8 @@ pub struct RequestOptions {
     /// into half of the capacity that other keys leave. One value can therefore always be
     /// completed. A part that has not had its turn at its timeout fails as if the store were full.
     pub bulk_following: usize,
+    /// Lets a bulk write use all free capacity, because nobody will consume the earlier ones.
+    pub bulk_fills: bool,
 }
 
 impl RequestOptions {
@@ -133,6 +135,13 @@ impl RequestOptions {
     #[must_use]
     pub fn followed_by(mut self, bytes: usize) -> Self {
         self.bulk_following = bytes;
+        self
+    }
+
+    /// Sets [`bulk_fills`](Self::bulk_fills).
+    #[must_use]
+    pub fn filling(mut self, fills: bool) -> Self {
+        self.bulk_fills = fills;
         self
     }
 }

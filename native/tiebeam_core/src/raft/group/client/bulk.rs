@@ -20,6 +20,7 @@ pub(super) struct BulkWrite {
     pub(super) bytes: usize,
     /// The size of the later parts of the same value.
     pub(super) following: usize,
+    pub(super) fills: bool,
     pub(super) timeout: Duration,
 }
 
@@ -100,9 +101,13 @@ impl BulkQueue {
 
 impl BulkWrite {
     /// Whether the keys under the prefix stay within their share of the capacity that other keys
-    /// leave: 7/8, or half for a value in parts.
+    /// leave: 7/8, or half for a value in parts, unless the write may fill the store.
     fn fits(&self, store: &Store, in_flight: usize) -> bool {
-        let eighths = if self.following == 0 { 7 } else { 4 };
+        let eighths = match self.following {
+            _ if self.fills => 8,
+            0 => 7,
+            _ => 4,
+        };
         let bytes = in_flight + self.bytes + self.following.min(store.capacity());
         // This implies the exact condition, and needs no scan.
         if store.bytes() + bytes <= store.capacity() / 8 * eighths {

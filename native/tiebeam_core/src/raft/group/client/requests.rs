@@ -112,6 +112,7 @@ impl Client {
                 prefix,
                 bytes: weight(&operation),
                 following: options.bulk_following,
+                fills: options.bulk_fills,
                 timeout: until.since(cx.now),
             });
         let mut job = Job::new(

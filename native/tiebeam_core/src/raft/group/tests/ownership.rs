@@ -447,6 +447,12 @@ fn parts_yield_to_small_writes_and_leave_half(mut net: Net, leader: char) {
     net.pass(10_000);
     done(net.reply_to(parts[19]).unwrap());
     assert_eq!(net.reply_to(too_large), Some(Answer::Full(Limit::Store)));
+    for (following, fits) in [(MAX_STORE_BYTES / 8 * 7, true), (MAX_STORE_BYTES, false)] {
+        let options = RequestOptions::default().bulk("bulk/").filling(true);
+        let write = put("bulk/last", &value);
+        let call = submit(&mut net, leader, write, options.followed_by(following));
+        assert_eq!(matches!(reply(&mut net, call), Answer::Done(_)), fits);
+    }
 }
 
 fn stalled_disk_gives_up_work_and_recovers(mut net: Net, leader: char) {
