@@ -9,6 +9,7 @@ defmodule Tiebeam.Ring.Store do
   #
   # A part's owner is the partition count, in 32 bits. Release 0.2.0 leaves it empty, and its states
   # are read under any count. The second key only saves a search for states of another count.
+  # The NIF marks each part as written on the BEAM, so that a Rust node checks the state's fields.
   #
   # Part 0 is written first, and deleting it voids the state. The other parts are then *leftovers*,
   # which are deleted in the background, or else by the next load or save.

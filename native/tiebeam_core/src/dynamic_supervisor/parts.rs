@@ -15,6 +15,9 @@ pub const MAX_STATE_BYTES: usize = 8 * 1024 * 1024;
 /// size of a value in the store.
 pub const PART_BYTES: usize = 100 * 1024;
 
+/// The bit of [`Part::write`] that marks a ring's state as written on the BEAM.
+pub const BEAM_WRITE: u64 = 1 << 63;
+
 const FORMAT: u8 = 1;
 
 /// One part of a state.

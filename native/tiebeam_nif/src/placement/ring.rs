@@ -59,7 +59,7 @@ fn state_part<'a>(
     index: usize,
 ) -> Option<(Binary<'a>, usize)> {
     let owner = count.to_be_bytes();
-    let part = Part::of(&owner, write, state.as_slice(), index)?;
+    let part = Part::of(&owner, write | parts::BEAM_WRITE, state.as_slice(), index)?;
     Some((binary(env, &part.encode()), part.following()))
 }
 

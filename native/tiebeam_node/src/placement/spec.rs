@@ -99,6 +99,8 @@ pub(crate) struct Spec {
     pub(crate) claim: Term,
     /// Whether an unconfirmed lease suspends the slots instead of losing them.
     pub(crate) retains_claims: bool,
+    /// Whether a ring's handler may drop fields of Elixir's states.
+    pub(crate) allows_data_loss: bool,
 }
 
 impl Spec {
@@ -124,6 +126,7 @@ impl Spec {
             meta: Vec::new(),
             claim: Term::from(Map::new()),
             retains_claims: false,
+            allows_data_loss: false,
         }
     }
 

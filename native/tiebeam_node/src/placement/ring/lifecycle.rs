@@ -8,6 +8,7 @@ use tiebeam_core::dynamic_supervisor::parts::MAX_STATE_BYTES;
 use tiebeam_wire::{Term, decode, value};
 use tokio::time::timeout;
 
+use super::fields::dropped_field;
 use super::store::{Store, Stored};
 use super::{Partitions, RingHandler, reentry};
 use crate::node::loss::{Cause, Loss};
@@ -75,7 +76,7 @@ impl<H: RingHandler> Lifecycle<H> {
     /// store has a state that must be voided before the first request.
     pub(super) async fn start(&self, memory: Option<Arc<Term>>) -> Result<bool, StartError> {
         if let Some(state) = memory {
-            let started = self.own(Some(Term::clone(&state))).await;
+            let started = self.own(Some(Term::clone(&state)), false).await;
             return started.map(|()| false).map_err(StartError::Unreadable);
         }
         let (hands_off, count) = (self.ring.hands_off, self.spec.slots);
@@ -90,14 +91,18 @@ impl<H: RingHandler> Lifecycle<H> {
                     other.saturating_sub(1)
                 ))));
             }
-            Stored::State(state) => {
-                let state = decode::decode(&Bytes::from(state));
+            Stored::State {
+                bytes,
+                is_from_beam,
+            } => {
+                let state = decode::decode(&Bytes::from(bytes));
                 let state = state.map_err(|it| StartError::Unreadable(it.to_string().into()))?;
-                let started = self.own(Some(state)).await;
+                let is_checked = is_from_beam && !self.spec.allows_data_loss;
+                let started = self.own(Some(state), is_checked).await;
                 return started.map(|()| true).map_err(StartError::Unreadable);
             }
         };
-        self.own(None).await.map_err(StartError::Failed)?;
+        self.own(None, false).await.map_err(StartError::Failed)?;
         if let Some(cause) = dropped {
             let (ring, partition) = (&self.spec.name, self.number);
             warn!("the ring {ring} dropped the state of partition {partition}: {cause}");
@@ -106,7 +111,8 @@ impl<H: RingHandler> Lifecycle<H> {
         Ok(dropped.is_some())
     }
 
-    async fn own(&self, state: Option<Term>) -> Result<(), Term> {
+    /// A state that `is_checked` must come back from the handler with all its fields.
+    async fn own(&self, state: Option<Term>, is_checked: bool) -> Result<(), Term> {
         let (handler, number) = (&self.ring.handler, self.number);
         let on_own = pin!(async {
             *self.phase.lock() = Phase::Starting;
@@ -117,9 +123,17 @@ impl<H: RingHandler> Lifecycle<H> {
             .flatten()
             .inspect_err(|_| *self.phase.lock() = Phase::Idle)?;
         if let Some(state) = state {
+            let original = is_checked.then(|| state.clone());
             let restore = pin!(async { Box::pin(handler.restore(number, state)).await });
-            let restored = self.ring.reset(number, self.lease.run(restore)).await;
-            if let Err(reason) = restored.flatten() {
+            let mut restored = self
+                .ring
+                .reset(number, self.lease.run(restore))
+                .await
+                .flatten();
+            if let (Ok(()), Some(original)) = (&restored, original) {
+                restored = self.check_fields(&original).await;
+            }
+            if let Err(reason) = restored {
                 let release = self.release(ReleaseReason::Lost);
                 let _ = timeout(self.spec.release_timeout, release).await;
                 return Err(reason);
@@ -127,6 +141,19 @@ impl<H: RingHandler> Lifecycle<H> {
         }
         *self.phase.lock() = Phase::Owned;
         Ok(())
+    }
+
+    async fn check_fields(&self, original: &Term) -> Result<(), Term> {
+        // A handler that cannot return its state fails its handoffs, which are logged.
+        let Ok(state) = self.lease.run(pin!(self.take_state())).await else {
+            return Ok(());
+        };
+        dropped_field(original, &state).map_or(Ok(()), |field| {
+            Err(Term::from(format!(
+                "the handler would drop the field `{field}` of a state that Elixir has written; \
+                 add the field, or call `Ring::allow_data_loss(true)`"
+            )))
+        })
     }
 
     pub(super) async fn take_state(&self) -> Result<Arc<Term>, String> {

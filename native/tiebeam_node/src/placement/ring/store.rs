@@ -32,7 +32,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(super) enum Stored {
     Nothing,
     Incomplete,
-    State(Vec<u8>),
+    State {
+        bytes: Vec<u8>,
+        is_from_beam: bool,
+    },
     /// The ring has states that were stored with this partition count.
     OtherCount(u32),
 }
@@ -129,7 +132,13 @@ impl Store {
             self.delete_leftovers(rows);
             return Stored::Nothing;
         }
-        with_parts(rows.iter(), parts::join).map_or(Stored::Incomplete, Stored::State)
+        with_parts(rows.iter(), |parts| match parts::join(parts) {
+            Some(bytes) => Stored::State {
+                bytes,
+                is_from_beam: parts.iter().any(|it| it.write & parts::BEAM_WRITE != 0),
+            },
+            None => Stored::Incomplete,
+        })
     }
 
     /// The keys of a partition may be in the state of any other that was stored with another count.

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
+use tiebeam_core::dynamic_supervisor::parts::{BEAM_WRITE, Part};
 use tiebeam_node::term::{from_term, to_term};
 use tiebeam_node::{DiscardError, HealthError, ReleaseReason, Ring, RingHandler};
 use tokio::sync::Semaphore;
@@ -176,6 +177,60 @@ async fn unreadable_states_wait_for_the_rollback() {
     ring.start(Counter::default()).unwrap();
     add(&ring, 2).await;
     assert_eq!(cluster.check_health(), Ok(()));
+    node.stop().await;
+}
+
+/// Keeps only the field `total`.
+struct Port;
+
+impl RingHandler for Port {
+    type Call = ();
+    type Reply = ();
+
+    async fn on_own(&self, _: u32, _: Token) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn restore(&self, _: u32, _: Term) -> Result<(), Term> {
+        Ok(())
+    }
+
+    async fn state(&self, _: u32) -> Term {
+        Term::parse("#{total => 1}").unwrap()
+    }
+
+    async fn on_release(&self, _: u32, _: ReleaseReason) {}
+
+    async fn handle_call(&self, _: u32, _: Term, (): ()) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_state_from_elixir_must_keep_its_fields() {
+    let (node, cluster) = single_node().await;
+    let state = Term::parse("#{total => 1, coupon => nil}").unwrap();
+    let state = tiebeam_wire::value::to_vec(&state).unwrap();
+    let ring = cluster.ring("carts", 1).handoff().settle(Duration::ZERO);
+    let serves = async |ring: &Ring| {
+        let member = ring.start(Port).unwrap();
+        ring.call::<_, ()>(0, &(), DEADLINE).await.unwrap();
+        member.drain().await;
+    };
+    serves(&ring).await;
+    let key = cluster.kv().list("tiebeam/handoff/").await.unwrap()[0]
+        .key
+        .clone();
+    let put = async |write| {
+        let part = Term::binary(Part::of(&[], write, &state, 0).unwrap().encode());
+        cluster.kv().put_term(&key, &part).await.unwrap();
+    };
+    put(1).await;
+    serves(&ring).await;
+
+    put(BEAM_WRITE).await;
+    let member = ring.start(Port).unwrap();
+    await_unreadable(&cluster, "carts 0`").await;
+    member.drain().await;
+    serves(&ring.allow_data_loss(true)).await;
     node.stop().await;
 }
 
