@@ -150,6 +150,7 @@ defmodule Tiebeam.Placement do
   - `:cordoned`, `:draining`, `:not_eligible` - the node accepts no new slots, or is not eligible
     for this one.
   - `:too_many_pins` - the node has the maximum number of pinned slots: 256, or one in a pool.
+  - `:cancelled` - `uncordon/2` has ended a drain that waited for a node with a handoff.
   - `{:bad_request, request}` - the node runs a release that does not support the request.
   - `:timeout`, `:noproc`, `{:down, reason}` - the node did not reply, but may have received the
     request.

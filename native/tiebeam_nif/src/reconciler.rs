@@ -120,6 +120,7 @@ enum ActionTerm<'a> {
     /// `{answer, call, ok | reason}`
     Answer(u64, rustler::Atom),
     WarnUnlike,
+    WarnNoHandoff,
     WarnDenied(usize),
     GiveUp,
     Withdraw,
@@ -361,6 +362,7 @@ fn action_term<'a>(
             ActionTerm::Answer(call, rustler::Atom::from_str(env, reply)?)
         }
         Action::Warn(Warning::Unlike) => ActionTerm::WarnUnlike,
+        Action::Warn(Warning::NoHandoff) => ActionTerm::WarnNoHandoff,
         Action::Warn(Warning::Denied(slot)) => ActionTerm::WarnDenied(slot),
         Action::GiveUp => ActionTerm::GiveUp,
         Action::Withdraw => ActionTerm::Withdraw,

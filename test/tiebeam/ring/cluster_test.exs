@@ -153,6 +153,13 @@ defmodule Tiebeam.Ring.ClusterTest do
     Beam.stop_child(two, {Ring, @cluster, "r"})
     assert counts(settled([one, three])) == [0, 12]
     add.(4)
+
+    # Nor in a drain, but when the last node with a handoff stops.
+    drain = [{@cluster, {:ring, "r"}}, one.node, 1_000]
+    assert Beam.on(one, Tiebeam.Placement, :drain, drain) == {:error, :timeout}
+    add.(5)
+    Beam.stop_child(one, {Ring, @cluster, "r"})
+    assert counts(settled([three])) == [12]
   end
 
   @tag :full

@@ -32,6 +32,7 @@ mod action;
 mod admin_request;
 mod backoff;
 mod decline;
+mod drain;
 mod event;
 mod mutation;
 mod settings;
@@ -168,6 +169,8 @@ pub struct Reconciler {
     stopped: bool,
     /// Conditions that were already reported and still persist.
     warned_mismatch: bool,
+    /// Whether a drain waits for a successor that keeps its states.
+    is_drain_held: bool,
     warned_denied: bool,
 }
 
@@ -218,6 +221,7 @@ impl Reconciler {
             kill_timeout: Duration::ZERO,
             stopped: false,
             warned_mismatch: false,
+            is_drain_held: false,
             warned_denied: false,
         }
     }
@@ -321,7 +325,7 @@ impl Reconciler {
         }
         let timer = self.timers.first().map(|(at, _)| *at);
         let publish = (!self.is_published()).then_some(self.next_publish);
-        let poll_at = self.should_poll().then_some(self.next_poll);
+        let poll_at = (self.should_poll() || self.is_drain_held).then_some(self.next_poll);
         let queue_at = self.backoff_until.filter(|_| self.should_queue());
         [
             timer,
@@ -411,7 +415,7 @@ impl Reconciler {
             self.backoff_until = None;
             self.queue.push_back(0);
         }
-        if self.should_poll() && now >= self.next_poll {
+        if (self.should_poll() || self.is_drain_held) && now >= self.next_poll {
             self.last_poll = now;
             self.next_poll = now + MAX_POLL_INTERVAL;
             actions.push(Action::ReadView);
@@ -565,6 +569,7 @@ impl Reconciler {
             self.planned = false;
             self.followed = false;
         }
+        self.review_drain(now, actions);
         if self.should_poll() {
             self.release_if_unable(now, actions);
             self.plan(now, actions);
@@ -706,7 +711,7 @@ impl Reconciler {
     /// Releases all slots, and stops accepting new ones.
     fn leave(&mut self, now: Instant, reason: Reason, actions: &mut Vec<Action>) {
         self.participant.draining = true;
-        self.undoes_drain = false;
+        (self.undoes_drain, self.is_drain_held) = (false, false);
         self.publish(now, actions);
         self.queue.clear();
         if self.settings.followers > 0 {
@@ -774,7 +779,7 @@ impl Reconciler {
         // A shutdown must not wait for a quorum, or for a standby's turn.
         let mut pending = self.pending_claims.values();
         let awaits_claims = draining && pending.any(|request| request.is_reclaim || !exiting);
-        if !overdue && (awaits_claims || !self.slots.is_empty()) {
+        if !overdue && (awaits_claims || self.is_drain_held || !self.slots.is_empty()) {
             return;
         }
         self.stopped = exiting;

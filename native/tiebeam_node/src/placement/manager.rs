@@ -436,6 +436,16 @@ impl<W: Work> Manager<W> {
                     "settings differ between nodes; no slots move until all use the same `partitions`"
                 );
             }
+            Action::Warn(Warning::NoHandoff) => {
+                // A handle's drain is a stop, which does not wait.
+                if !self.is_drained || self.spec.ends_drained() {
+                    warn!(
+                        task = %self.spec.group(),
+                        "the drain waits: no other node has a handoff for its states; start one \
+                         that has, uncordon this node, or stop it to drop the states"
+                    );
+                }
+            }
             Action::Warn(Warning::Denied(slot)) => {
                 warn!(task = %self.spec.group(), slot, "slot claim denied: {}", self.failure);
             }

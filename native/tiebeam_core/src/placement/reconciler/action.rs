@@ -94,6 +94,8 @@ pub enum Reason {
 pub enum Warning {
     /// Settings differ between nodes. No slots move until they match.
     Unlike,
+    /// A drain waits, because no other node has a handoff.
+    NoHandoff,
     /// The Raft group rejected the claim request for this slot. It is retried indefinitely.
     Denied(usize),
 }

@@ -48,6 +48,8 @@ pub enum Refusal {
     Passive,
     /// Too many callers are already waiting.
     Busy,
+    /// An uncordon has ended a drain that waited for a node with a handoff.
+    Cancelled,
 }
 
 impl Refusal {
@@ -61,6 +63,7 @@ impl Refusal {
             Self::NotEligible => "not_eligible",
             Self::Passive => "passive",
             Self::Busy => "busy",
+            Self::Cancelled => "cancelled",
         }
     }
 }
@@ -112,7 +115,7 @@ impl Reconciler {
             }
             AdminRequest::Drain => {
                 self.callers.push(call);
-                return self.leave(now, Reason::Drain, actions);
+                return self.begin_drain(now, actions);
             }
             AdminRequest::StepDown(token) if self.holds(0, token) => {
                 self.callers.push(call);
@@ -126,6 +129,9 @@ impl Reconciler {
                 Ok(())
             }
             request => self.refusal(&request).map_or(Ok(()), Err).map(|()| {
+                if request == AdminRequest::Cordon(false) {
+                    self.cancel_held_drain(now, actions);
+                }
                 if let AdminRequest::Cordon(cordoned) = request {
                     self.cordoned = cordoned;
                     self.is_cordon_inherited &= cordoned;

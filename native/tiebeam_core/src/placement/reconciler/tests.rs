@@ -1,6 +1,7 @@
 //! Unit tests of the slot reconciler. `tiebeam_sim` tests whole clusters.
 
 mod decline;
+mod drain;
 mod handoff;
 mod suspension;
 mod uncordon;

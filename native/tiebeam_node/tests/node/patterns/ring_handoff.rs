@@ -293,7 +293,7 @@ async fn states_avoid_a_node_without_a_handoff() {
     let fixture = Fixture::start().await;
     let [first, second, canary] = [0, 1, 2].map(|at| ring(&fixture.clusters[at]));
     let member = first.clone().handoff().start(Counter::default()).unwrap();
-    second.clone().handoff().start(Counter::default()).unwrap();
+    let last = second.clone().handoff().start(Counter::default()).unwrap();
     await_owned(&second, 2).await;
     add(&second, 1).await;
     canary.start(Counter::default()).unwrap();
@@ -302,6 +302,13 @@ async fn states_avoid_a_node_without_a_handoff() {
     member.drain().await;
     await_owned(&second, 4).await;
     add(&second, 2).await;
+
+    let operator = second.operator();
+    let drain = operator.drain(NAMES[1], Duration::from_millis(500));
+    drain.await.unwrap_err();
+    add(&second, 3).await;
+    last.drain().await;
+    add(&canary, 1).await;
     fixture.stop().await;
 }
 
