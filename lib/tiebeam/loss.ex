@@ -2,6 +2,9 @@ defmodule Tiebeam.Loss do
   @moduledoc false
   # Logs and counts the states and the accepted casts that placed work loses. `node::loss` in
   # Rust has the same texts.
+  #
+  # The node that drops a state logs that, and emits the event. It is often about to exit, so the
+  # total rises on the node that restarts the work.
 
   alias Tiebeam.{Table, Telemetry}
   alias Tiebeam.Server.Reporter
@@ -37,14 +40,19 @@ defmodule Tiebeam.Loss do
   def count(_cluster, _work, _what, 0, _cause), do: :ok
 
   def count(cluster, {kind, name}, what, count, cause) do
-    key = key(what)
     metadata = %{cluster: cluster, kind: kind, name: name, what: what, cause: cause}
 
     Table.if_running(:ok, fn ->
-      :ets.update_counter(cluster, key, count, {key, 0})
+      if what == :casts, do: add(cluster, key(:casts), count)
       Telemetry.report([:lost], %{count: count}, metadata)
     end)
   end
+
+  @doc "Counts a start of work without the state that it had."
+  @spec missing_state(Tiebeam.name()) :: term
+  def missing_state(cluster), do: Table.if_running(:ok, fn -> add(cluster, key(:states), 1) end)
+
+  defp add(cluster, key, count), do: :ets.update_counter(cluster, key, count, {key, 0})
 
   @doc "Returns how many were lost since the cluster started on this node."
   @spec total(Tiebeam.name(), what) :: non_neg_integer

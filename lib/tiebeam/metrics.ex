@@ -120,7 +120,11 @@ defmodule Tiebeam.Metrics do
       witness(health[:witness]),
       machines(Table.Machines.list(cluster)),
       outbox(Table.Outbox.get(cluster)),
-      counter("lost_states", "States that placed work has lost", Loss.total(cluster, :states)),
+      counter(
+        "lost_states",
+        "Restarts of placed work without its state",
+        Loss.total(cluster, :states)
+      ),
       counter("lost_casts", "Casts that placed work has lost", Loss.total(cluster, :casts)),
       counter("stalls", "Stalls detected on this node", health.stalls),
       for({name, help, key} <- @counters, do: counter(name, help, Map.fetch!(metrics, key))),

@@ -6,6 +6,7 @@ defmodule Tiebeam.Ring.Store do
   # |---|---|
   # | `tiebeam/handoff/NAME/PARTITION/part/INDEX` | one part of the state's external term format (`tiebeam_core::dynamic_supervisor::parts`) |
   # | `tiebeam/ring/NAME/partitions` | the partition count with which a state was last stored |
+  # | `tiebeam/ring/NAME/PARTITION/started` | `true`, once the partition has had a state, so that a start without one is a loss |
   #
   # A part's owner is the partition count, in 32 bits. Release 0.2.0 leaves it empty, and its states
   # are read under any count. The second key only saves a search for states of another count.
@@ -126,6 +127,19 @@ defmodule Tiebeam.Ring.Store do
     end
   end
 
+  @doc "Records that the partition has a state, if there is room. Returns whether it had one before."
+  @spec mark_started(Partition.t()) :: {:ok, boolean} | :lost
+  def mark_started(partition) do
+    key = started_key(partition.config.name, partition.number)
+    put = fn -> write(partition, {:put, key, Codec.encode(true), :anything}, %{}) end
+
+    case list(partition, key, read(partition)) do
+      {:ok, []} -> if retry(partition, put) == :lost, do: :lost, else: {:ok, false}
+      {:ok, _rows} -> {:ok, true}
+      :lost -> :lost
+    end
+  end
+
   @doc "Voids the partition's state, if it has one."
   @spec clear(Partition.t()) :: :ok | :lost
   def clear(partition) do
@@ -169,8 +183,9 @@ defmodule Tiebeam.Ring.Store do
         when result: :ok | {:error, term}
   def discard({cluster, name}, number, timeout, confirm) do
     with {:ok, rows} <- Listing.request(cluster, prefix(name, number), :linear, timeout),
+         {:ok, started} <- Listing.request(cluster, started_key(name, number), :linear, timeout),
          :ok <- confirm.() do
-      Enum.find_value(keys(rows), :ok, fn key ->
+      Enum.find_value(keys(started ++ rows), :ok, fn key ->
         case delete_unchanged(cluster, key, timeout) do
           {:done, _revision} -> nil
           {:differs, revision} -> if revision != 0 and first?(key), do: {:error, :running}
@@ -214,6 +229,7 @@ defmodule Tiebeam.Ring.Store do
 
   defp prefix(partition), do: prefix(partition.config.name, partition.number)
   defp prefix(name, number), do: "tiebeam/handoff/#{encode(name)}/#{number}/part/"
+  defp started_key(name, number), do: "tiebeam/ring/#{encode(name)}/#{number}/started"
   defp count_key(config), do: "tiebeam/ring/#{encode(config.name)}/partitions"
 
   defp encode(name) do

@@ -270,9 +270,9 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     assert capture_log(fn -> restart(supervisor) end) =~
              "dropped the handoff state of the child #{busy}: the child was busy"
 
-    assert Tiebeam.Loss.total(@cluster, :states) == lost + 1
-
     assert call(supervisor, idle, :get) == {:ok, 1}
+    assert call(supervisor, busy, :get) == {:ok, 0}
+    eventually(fn -> Tiebeam.Loss.total(@cluster, :states) == lost + 1 end)
   end
 
   test "a value that works on one VM only is refused, except in a stop", %{supervisor: supervisor} do

@@ -65,10 +65,18 @@ defmodule Tiebeam.Ring.HandoffTest do
     start(Handoff, partitions: 10, release_timeout: 5_000)
     keys = Enum.uniq_by(1..200, &Ring.partition_for(@ring, &1))
     value = :binary.copy(<<7>>, 7_000_000)
-    for key <- keys, do: assert(call(key, {:put, value}) == {:ok, :ok})
-    assert capture_log(&stop/0) =~ ~r/states of 1 partitions.*the key-value store is full/
+    fill = fn keys -> for key <- keys, do: assert(call(key, {:put, value}) == {:ok, :ok}) end
+    kept = fn -> Enum.count(keys, &(get(&1) == {:ok, value})) end
+    fill.(Enum.take(keys, 9))
+    stop()
+    start(Handoff, partitions: 10, release_timeout: 3_000)
+    assert kept.() == 9
+
+    fill.(keys)
+    assert capture_log(&stop/0) =~ ~r/dropped the states.*the key-value store is full/
+    assert lost(:states) == 0
     start(Handoff, partitions: 10)
-    assert Enum.count(keys, &(get(&1) == {:ok, value})) == 9
+    assert kept.() + lost(:states) == 10
   end
 
   test "a value that works on one VM only fails a drain, and costs a stop no state" do
@@ -145,6 +153,7 @@ defmodule Tiebeam.Ring.HandoffTest do
     assert Ring.discard_state(@ring, bad) == :ok
     assert get(0) == {:ok, nil}
     eventually(fn -> health() == [] end)
+    assert lost(:states) == 0
   end
 
   for {old, new} <- [{2, 4}, {4, 2}] do

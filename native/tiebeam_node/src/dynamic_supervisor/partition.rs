@@ -400,10 +400,8 @@ impl Driver {
                 return entry.record(reason, failures, missing_code);
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
-            Notice::CrashedWithState => {
-                settings.node().losses().count(Loss::States(1));
-                Cause::CrashedWithState
-            }
+            Notice::StateMissing => return settings.node().losses().count(Loss::States(1)),
+            Notice::CrashedWithState => Cause::CrashedWithState,
             Notice::HandingOn => Cause::Relocating,
             Notice::GaveUp => Cause::GaveUp {
                 is_deleted: settings.delete_failing,

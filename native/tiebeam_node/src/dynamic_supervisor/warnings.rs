@@ -9,7 +9,7 @@ use tiebeam_wire::Term;
 use tokio::runtime::Handle;
 
 use crate::node::Node;
-use crate::node::loss::{self, Loss, Losses};
+use crate::node::loss;
 use crate::placement::failing::reason_text;
 use crate::term::name::Name;
 use crate::util::log::warn;
@@ -104,7 +104,6 @@ impl Cause {
 pub(super) struct Warnings {
     supervisor: Name,
     services: Handle,
-    losses: Arc<Losses>,
     /// The count and the examples for each cause.
     pending: Mutex<BTreeMap<Cause, (usize, Vec<String>)>>,
 }
@@ -115,15 +114,11 @@ impl Warnings {
         Arc::new(Self {
             supervisor,
             services,
-            losses: node.losses(),
             pending: Mutex::default(),
         })
     }
 
     pub(super) fn add(self: &Arc<Self>, cause: Cause, id: &[u8], reason: Option<&Term>) {
-        if matches!(cause, Cause::StateDropped(cause) if cause != DropCause::StartFailed) {
-            self.losses.count(Loss::States(1));
-        }
         let mut pending = self.pending.lock();
         if pending.is_empty() {
             let warnings = Arc::clone(self);

@@ -1,4 +1,7 @@
 //! Logs and counts the states and the accepted casts that placed work loses.
+//!
+//! The node that drops a state logs that. It is often about to exit, so the total rises on the node
+//! that restarts the work.
 
 use std::fmt;
 use std::sync::Arc;
@@ -57,12 +60,14 @@ impl Node {
 }
 
 impl Losses {
-    /// Logs and counts a loss of `work`, such as "the ring carts". Does not block.
+    /// Logs a loss of `work`, such as "the ring carts", and counts casts. Does not block.
     pub(crate) fn report(&self, work: impl fmt::Display, loss: Loss, cause: Cause) {
-        self.count(loss);
         let (count, noun) = match loss {
             Loss::States(count) => (count, "state"),
-            Loss::Casts(count) => (count, "cast"),
+            Loss::Casts(count) => {
+                self.count(loss);
+                (count, "cast")
+            }
         };
         if count > 0 {
             let plural = if count == 1 { "" } else { "s" };
@@ -70,7 +75,7 @@ impl Losses {
         }
     }
 
-    /// Counts a loss that the caller logs.
+    /// Counts casts that the caller logs, or starts without the state that the work had.
     pub(crate) fn count(&self, loss: Loss) {
         match loss {
             Loss::States(count) => self.states.fetch_add(count as u64, Relaxed),

@@ -33,6 +33,8 @@ pub(super) struct Child {
     pub(super) has_stalled: bool,
     /// Whether the child comes from the store, and has not started here yet.
     pub(super) is_adopted: bool,
+    /// Whether an earlier process has had a state, which the next start should get.
+    pub(super) expects_state: bool,
     /// The state for the next start.
     pub(super) state: Option<State>,
     /// Whether `state` is only in memory.
@@ -102,6 +104,7 @@ impl Child {
             is_kept: false,
             has_stalled: false,
             is_adopted: record == Record::Stored,
+            expects_state: record == Record::Stored,
             state: None,
             is_unsaved: false,
             needs_update: false,

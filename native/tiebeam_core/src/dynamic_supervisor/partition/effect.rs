@@ -138,7 +138,10 @@ pub enum Notice {
     NotDeleted,
     /// Its state was dropped.
     StateDropped(DropCause),
-    /// It crashed, and its state with it. Count and log that loss.
+    /// It has a handoff, but has restarted without its state. Count that loss: the node that has
+    /// dropped the state may be gone.
+    StateMissing,
+    /// It crashed, and its state with it. Log that loss.
     CrashedWithState,
     /// It is killed while it stops, because its release timeout or the stop's time has run out.
     ShutdownCutShort,

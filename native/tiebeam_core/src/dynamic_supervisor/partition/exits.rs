@@ -27,6 +27,7 @@ impl Partition {
         let is_done = matches!(exit, Exit::Normal | Exit::Shutdown);
         // The child has read its state, and has found nothing left to do.
         let consumes_state = is_done && child.process == Process::Starting && child.state.is_some();
+        child.expects_state &= was_stopped || !is_done;
         let (uptime, had_state) = (child.uptime(self.now), child.has_handoff);
         (child.process, child.started_at, child.has_handoff) = (Process::Idle, None, false);
         (child.is_kept, child.has_stalled) = (false, false);

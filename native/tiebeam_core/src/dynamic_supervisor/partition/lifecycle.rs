@@ -131,6 +131,7 @@ impl Partition {
             .get_or_insert((self.now, child.inherited_age));
         let had_state = child.state.take().is_some();
         (child.is_unsaved, child.is_stateless) = (false, !has_handoff);
+        let expected_state = core::mem::replace(&mut child.expects_state, has_handoff) && !is_new;
         let is_adopted = core::mem::take(&mut child.is_adopted) && !is_new;
         let has_failed = child.health != Health::Healthy || !child.spec.failed_on.is_empty();
         let is_in_crash_loop = child.is_in_crash_loop();
@@ -146,6 +147,9 @@ impl Partition {
         }
         if is_in_crash_loop && !is_new {
             self.set_timer(Timer::Stable(id.clone()), STABLE_RUN);
+        }
+        if expected_state && has_handoff && !had_state {
+            self.notify(id, Notice::StateMissing);
         }
         if had_state {
             self.states.discard(id);

@@ -103,7 +103,7 @@ impl Partition {
     fn discard_state(&mut self, request: RequestId, id: &ChildId) {
         let child = self.children.get_mut(id);
         if let Some(child) = child.filter(|child| child.state.is_some()) {
-            child.history = History::default();
+            (child.history, child.expects_state) = (History::default(), false);
             self.drop_state(id, DropCause::StartFailed);
             self.timers.cancel(&Timer::Backoff(id.clone()));
             self.end_crash_loop(id);

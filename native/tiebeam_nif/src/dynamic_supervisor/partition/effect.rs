@@ -43,7 +43,7 @@ mirror! {
         Failing(failures),
         Unreadable(failures),
         StateDropped(cause),
-        Recovered, HandingOn, GaveUp, TemporaryEnded, NotDeleted, CrashedWithState,
+        Recovered, HandingOn, GaveUp, TemporaryEnded, NotDeleted, CrashedWithState, StateMissing,
         ShutdownCutShort, MovePostponed, MovedWithoutState, StartedWithoutState, CopyStopped,
         CastsDropped,
     }

@@ -146,7 +146,7 @@ impl Exposition {
         for (name, help, value) in [
             (
                 "lost_states",
-                "States that placed work has lost",
+                "Restarts of placed work without its state",
                 losses.states(),
             ),
             (

@@ -104,7 +104,10 @@ impl Ring {
     /// Once polled, the state may be deleted even if the future is dropped.
     pub async fn discard_state(&self, partition: u32) -> Result<(), DiscardError> {
         let kv = self.spec.cluster.kv();
-        let rows = kv.list(store::prefix(&self.spec.name, partition)).await?;
+        let mut rows = kv
+            .list(store::started_key(&self.spec.name, partition))
+            .await?;
+        rows.extend(kv.list(store::prefix(&self.spec.name, partition)).await?);
         let confirmed = timeout(OWNER_TIMEOUT, self.confirm_down(partition)).await;
         confirmed.unwrap_or(Err(DiscardError::NoOwner))?;
         for row in &rows {

@@ -77,7 +77,7 @@ impl<H: RingHandler> Lifecycle<H> {
     pub(super) async fn start(&self, memory: Option<Arc<Term>>) -> Result<bool, StartError> {
         if let Some(state) = memory {
             let started = self.own(Some(Term::clone(&state)), false).await;
-            return started.map(|()| false).map_err(StartError::Unreadable);
+            return started.map(|_| false).map_err(StartError::Unreadable);
         }
         let (hands_off, count) = (self.ring.hands_off, self.spec.slots);
         let dropped = match self.store.load(hands_off).await {
@@ -99,20 +99,23 @@ impl<H: RingHandler> Lifecycle<H> {
                 let state = state.map_err(|it| StartError::Unreadable(it.to_string().into()))?;
                 let is_checked = is_from_beam && !self.spec.allows_data_loss;
                 let started = self.own(Some(state), is_checked).await;
-                return started.map(|()| true).map_err(StartError::Unreadable);
+                return started.map(|_| true).map_err(StartError::Unreadable);
             }
         };
-        self.own(None, false).await.map_err(StartError::Failed)?;
+        let had_state = self.own(None, false).await.map_err(StartError::Failed)?;
         if let Some(cause) = dropped {
             let (ring, partition) = (&self.spec.name, self.number);
             warn!("the ring {ring} dropped the state of partition {partition}: {cause}");
+        }
+        if had_state || dropped.is_some() {
             self.spec.node().losses().count(Loss::States(1));
         }
         Ok(dropped.is_some())
     }
 
-    /// A state that `is_checked` must come back from the handler with all its fields.
-    async fn own(&self, state: Option<Term>, is_checked: bool) -> Result<(), Term> {
+    /// A state that `is_checked` must come back from the handler with all its fields. Returns whether
+    /// the partition has had a state before.
+    async fn own(&self, state: Option<Term>, is_checked: bool) -> Result<bool, Term> {
         let (handler, number) = (&self.ring.handler, self.number);
         let on_own = pin!(async {
             *self.phase.lock() = Phase::Starting;
@@ -139,8 +142,9 @@ impl<H: RingHandler> Lifecycle<H> {
                 return Err(reason);
             }
         }
+        let had_state = self.ring.hands_off && self.store.mark_started().await;
         *self.phase.lock() = Phase::Owned;
-        Ok(())
+        Ok(had_state)
     }
 
     async fn check_fields(&self, original: &Term) -> Result<(), Term> {

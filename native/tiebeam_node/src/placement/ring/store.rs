@@ -60,6 +60,13 @@ pub(super) fn prefix(ring: &Name, partition: u32) -> Vec<u8> {
     [ring_prefix(ring), format!("{partition}/part/").into_bytes()].concat()
 }
 
+/// The key that exists once a partition has had a state, so that a start without one is a loss.
+pub(super) fn started_key(ring: &Name, partition: u32) -> Vec<u8> {
+    let end = format!("/{partition}/started");
+    let name: &[u8] = ring.bytes();
+    [b"tiebeam/ring/", name, end.as_bytes()].concat()
+}
+
 pub(super) fn is_first(row: &KvEntry) -> bool {
     row.key.ends_with(b"/part/0")
 }
@@ -188,6 +195,23 @@ impl Store {
             let bulk = |it: RequestOptions| it.bulk(STATES).followed_by(part.following());
             self.put(&key, &value, bulk).await;
         }
+    }
+
+    /// Records that the partition has a state, if there is room. Returns whether it had one before.
+    pub(super) async fn mark_started(&self) -> bool {
+        let key = started_key(&self.spec.name, self.partition);
+        let is_marked = !self.list(&key, self.current()).await.is_empty();
+        let put = || async {
+            let kv = self.kv.with_options(self.fenced());
+            match kv.put_term(&key, &Term::atom("true")).await {
+                Ok(_) | Err(LeadershipError::Full(_)) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
+        if !is_marked {
+            self.retry(put).await;
+        }
+        is_marked
     }
 
     /// Voids the state, and does not wait for the leftovers to be deleted.

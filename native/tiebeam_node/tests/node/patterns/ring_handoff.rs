@@ -180,6 +180,27 @@ async fn unreadable_states_wait_for_the_rollback() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_states_are_counted_when_their_partitions_restart() {
+    let (node, cluster) = single_node().await;
+    let has_lost = |count| {
+        let metrics = cluster.prometheus();
+        let mut lines = metrics.lines();
+        let line = lines.find(|it| it.starts_with("tiebeam_lost_states_total"));
+        line.unwrap().ends_with(&format!(" {count}"))
+    };
+    let (ring, counter) = (ring(&cluster).handoff(), Counter::default());
+    let member = ring.start(counter.clone()).unwrap();
+    add(&ring, 1).await;
+    counter.0.padding.store(8 << 20, Relaxed);
+    member.drain().await;
+    assert!(has_lost(0));
+    ring.start(Counter::default()).unwrap();
+    add(&ring, 1).await;
+    assert!(has_lost(PARTITIONS));
+    node.stop().await;
+}
+
 /// Keeps only the field `total`.
 struct Port;
 

@@ -66,3 +66,31 @@ fn normal_exit_in_a_start_consumes_the_state() {
         assert!(!effects.iter().any(|it| matches!(it, Effect::Notify(..))));
     }
 }
+
+#[test]
+fn start_reports_a_state_that_should_have_been_there() {
+    let is_missing = |host: &mut Host, hands_off| {
+        let effects = host.send(Event::Started {
+            id: id(0),
+            hands_off,
+        });
+        effects.contains(&Effect::Notify(id(0), Notice::StateMissing))
+    };
+    for (batches, hands_off, expected) in [
+        (vec![], true, true),
+        (vec![], false, false),
+        (vec![batch()], true, false),
+    ] {
+        let mut host = Host::load(1, Restart::Permanent, batches);
+        assert_eq!(is_missing(&mut host, hands_off), expected);
+    }
+    for (exit, expected) in [(Exit::Crashed, true), (Exit::Normal, false)] {
+        let mut host = Host::running(1, Restart::Permanent);
+        host.fail(exit);
+        assert_eq!(is_missing(&mut host, true), expected);
+    }
+    let mut host = failing();
+    host.send(Event::Request(1, id(0), Request::DiscardState));
+    host.send(Event::Exited(id(0), Exit::StartFailed));
+    assert!(!is_missing(&mut host, true));
+}
