@@ -14,6 +14,9 @@ defmodule Tiebeam.Table.Managers do
 
   @type manager :: {pid, Tiebeam.Placement.Policy.t()}
 
+  @typedoc "What a cast is for. `:leader` is the worker of a pool on the leader's node."
+  @type target :: {:ring | :pool | :leader, Tiebeam.Registry.name()}
+
   @doc "Returns a manager, which may have exited, and its policy."
   @spec get(atom, kind, Tiebeam.Registry.name()) :: manager | nil
   def get(cluster, kind, name) do
@@ -110,9 +113,24 @@ defmodule Tiebeam.Table.Managers do
     Enum.any?(rows, fn {_key, check} -> check.(cluster, kind, name) end)
   end
 
-  @doc "Notifies a manager, if there is one, that its claims changed."
+  @doc "Records that a cast has timed out. That lasts until `end_outage/2` or `notify/3`."
+  @spec begin_outage(atom, target) :: true
+  def begin_outage(cluster, target), do: :ets.insert(members_of(cluster), {outage(target)})
+
+  @spec outage?(atom, target) :: boolean
+  def outage?(cluster, target), do: :ets.member(members_of(cluster), outage(target))
+
+  @doc "Takes no write lock unless there is an outage."
+  @spec end_outage(atom, target) :: boolean
+  def end_outage(cluster, target),
+    do: outage?(cluster, target) and :ets.delete(members_of(cluster), outage(target))
+
+  @doc "Notifies a manager, if there is one, that its claims changed. That ends an outage."
   @spec notify(:ets.table(), kind, Tiebeam.Registry.name()) :: :ok
-  def notify(members, kind, name), do: send_changed(members, key(kind, name))
+  def notify(members, kind, name) do
+    :ets.delete(members, outage({kind, name}))
+    send_changed(members, key(kind, name))
+  end
 
   @doc "Notifies the managers of this name, and those that are placed away from it."
   @spec notify_concerned(:ets.table(), Tiebeam.Registry.name()) :: :ok
@@ -137,5 +155,6 @@ defmodule Tiebeam.Table.Managers do
   end
 
   defp key(kind, name), do: {:manager, kind, Key.from_name(name)}
+  defp outage({kind, name}), do: {:outage, kind, Key.from_name(name)}
   defp avoidance(away_from, key), do: {:away_from, Key.from_name(away_from), key}
 end
