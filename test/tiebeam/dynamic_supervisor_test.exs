@@ -410,9 +410,7 @@ defmodule Tiebeam.DynamicSupervisorTest do
     # No node runs this supervisor.
     unknown = {@cluster, "nobody"}
 
-    assert {:error, {:never_started, _text}} =
-             DynamicSupervisor.start_child(unknown, child(1), 100)
-
+    assert DynamicSupervisor.start_child(unknown, child(1), 100) == {:error, :no_owner}
     assert DynamicSupervisor.terminate_child(unknown, self()) == {:error, :not_found}
     assert DynamicSupervisor.children(unknown) == []
   end

@@ -3,6 +3,8 @@
 defmodule Tiebeam.ResultsTest do
   use Support.NodeCase
 
+  import Support.Notices, only: [capture_log: 1]
+
   alias Tiebeam.{DynamicSupervisor, Group, Outbox, Pool, Registry, Ring, Singleton}
 
   @cluster MyApp.Cluster
@@ -69,12 +71,12 @@ defmodule Tiebeam.ResultsTest do
 
     for {result, reason} <- [
           {Ring.cast(work, 1, :hello), :no_owner},
-          {Ring.call_partition(work, 0, :hello, 10), :never_started},
-          {Ring.call_all(work, :hello, 10), :never_started},
+          {Ring.call_partition(work, 0, :hello, 10), :no_owner},
+          {Ring.call_all(work, :hello, 10), :no_owner},
           {Pool.cast(work, :hello), :no_worker},
-          {Singleton.cast(work, :hello, 10), :never_started},
-          {DynamicSupervisor.cast(work, 1, :hello, 10), :never_started},
-          {DynamicSupervisor.terminate_child(work, 1, 10), :never_started},
+          {Singleton.cast(work, :hello, 10), :unavailable},
+          {DynamicSupervisor.cast(work, 1, :hello, 10), :unavailable},
+          {DynamicSupervisor.terminate_child(work, 1, 10), :no_owner},
           {Outbox.send(@cluster, "till", oversized), :too_long}
         ] do
       assert {:error, actual} = result
@@ -99,13 +101,16 @@ defmodule Tiebeam.ResultsTest do
         {Singleton, :unavailable},
         {DynamicSupervisor, :unavailable}
       ] do
-    test "#{inspect(kind)} tells a mistake, a rejection and an outage apart", %{work: work} do
-      assert {:error, {:never_started, text}} = call(unquote(kind), work, :hello, 10)
-      assert text =~ inspect(elem(work, 1))
+    test "#{inspect(kind)} logs an unknown name, and tells a rejection from an outage", %{
+      work: work
+    } do
+      outage = fn -> assert call(unquote(kind), work, :hello, 10) == {:error, unquote(outage)} end
+      hint = ~r/has run the [a-z ]+ "#{elem(work, 1)}"/
+      assert [_once] = Regex.scan(hint, capture_log(fn -> for _ <- 1..2, do: outage.() end))
       start(unquote(kind), work)
       for error <- @rejections, do: assert(call(unquote(kind), work, error, 30_000) == error)
       stop_supervised!(unquote(kind))
-      assert call(unquote(kind), work, :hello, 10) == {:error, unquote(outage)}
+      outage.()
     end
   end
 
@@ -116,27 +121,6 @@ defmodule Tiebeam.ResultsTest do
     for call <- calls, error <- @rejections, do: assert(call.(error, 30_000) == error)
     stop_supervised!(Ring)
     for call <- calls, do: assert(call.(:hello, 10) == {:error, :no_owner})
-  end
-
-  test "a node that resumes from its disk reports an outage" do
-    cluster = __MODULE__.Durable
-
-    options = [
-      name: cluster,
-      process: :durable,
-      voters: [node()],
-      data_dir: Support.Scratch.dir()
-    ]
-
-    [first, resumed] =
-      for _start <- 1..2 do
-        start_supervised!({Tiebeam, options}, id: :durable)
-        eventually(fn -> Tiebeam.Table.Readiness.get(cluster) == :ready end)
-        tap(Pool.call({cluster, "a"}, :hello, 10), fn _result -> stop_supervised!(:durable) end)
-      end
-
-    assert {:error, {:never_started, _text}} = first
-    assert resumed == {:error, :no_worker}
   end
 
   for kind <- [Pool, Singleton, DynamicSupervisor] do

@@ -195,7 +195,6 @@ defmodule Tiebeam.RingTest do
   end
 
   test "a call without an owner returns :no_owner" do
-    Tiebeam.Table.Started.put(@cluster, {:tiebeam, :ring, "r"})
     assert Ring.call(@ring, "a", :get, 50) == {:error, :no_owner}
     assert Ring.cast(@ring, "a", :get) == {:error, :no_owner}
 

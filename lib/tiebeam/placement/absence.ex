@@ -1,30 +1,34 @@
 defmodule Tiebeam.Placement.Absence do
   @moduledoc false
-  # Tells work that no node has started, which is usually a misspelt name, from an outage.
-  # `Spec::is_never_started` in Rust has the same rule.
+  # Logs a hint about work that no node has started, which is usually a misspelt name.
+  # `Spec::warn_if_unknown` in Rust has the same rule.
 
   alias Tiebeam.Placement.Manager
+  alias Tiebeam.Server.Reporter
   alias Tiebeam.Table
 
-  @doc "Returns the error of a call that has found no process: `outage`, unless it is a mistake."
-  @spec error({Tiebeam.name(), term}, :ring | :pool | :singleton, outage :: atom) ::
-          {:error, atom | {:never_started, String.t()}}
-  def error({cluster, name}, kind, outage) do
-    if Table.if_running(false, fn -> never_started?(cluster, kind, name) end) do
+  @doc "Returns the error of a call that has found no process. Logs the hint once for each name."
+  @spec error({Tiebeam.name(), term}, :ring | :pool | :singleton, reason) :: {:error, reason}
+        when reason: atom
+  def error({cluster, name}, kind, reason) do
+    if Table.if_running(false, fn ->
+         unknown?(cluster, kind, name) and Table.Started.put_new(cluster, kind, name)
+       end) do
       label = if kind == :ring, do: "ring or supervisor", else: kind
 
-      {:error,
-       {:never_started,
+      Reporter.log(
+        Table.Config.reporter(cluster),
+        :warning,
         "no node of #{inspect(cluster)} has run the #{label} #{inspect(name)} since this node " <>
-          "joined; check its name, and that it is in a supervision tree"}}
-    else
-      {:error, outage}
+          "joined; check its name, and that it is in a supervision tree"
+      )
     end
+
+    {:error, reason}
   end
 
-  defp never_started?(cluster, kind, name) do
-    not Table.Started.member?(cluster, kind, name) and
-      Manager.whereis(cluster, kind, name) == nil and
+  defp unknown?(cluster, kind, name) do
+    Manager.whereis(cluster, kind, name) == nil and
       Manager.holder(cluster, kind, name, 0) == nil and sees_all_nodes?(cluster)
   end
 

@@ -93,7 +93,6 @@ defmodule Tiebeam.Raft.Driver do
   defp load(state, settings) do
     case Store.load(state.store, settings.node, settings.cluster, Options.new_member_id()) do
       {:ok, instance_id, loaded} ->
-        unless Native.store_is_empty(loaded), do: Table.Started.put_resumed(state.cluster)
         {put_in(settings.leadership.stored, loaded), %{state | instance_id: instance_id}}
 
       {:error, reason} ->

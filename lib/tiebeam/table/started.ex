@@ -1,7 +1,7 @@
 defmodule Tiebeam.Table.Started do
   @moduledoc false
-  # The rings, pools and singletons that this node has ever seen started. Their names are hashed,
-  # which bounds the rows. After a collision, a mistake only looks like an outage.
+  # The rings, pools and singletons that this node has seen started, or has logged as unknown. Their
+  # names are hashed, which bounds the rows. A collision only suppresses that hint.
 
   @hashes 65_536
 
@@ -14,14 +14,9 @@ defmodule Tiebeam.Table.Started do
 
   def put(_cluster, _group), do: true
 
-  @doc "Records that this node has resumed from its disk, so it has forgotten what it had seen."
-  @spec put_resumed(atom) :: true
-  def put_resumed(cluster), do: :ets.insert(cluster, {{:started, :any}})
-
-  @doc "Returns whether this node may have seen the work started."
-  @spec member?(atom, :ring | :pool | :singleton, name :: term) :: boolean
-  def member?(cluster, kind, name),
-    do: :ets.member(cluster, key(kind, name)) or :ets.member(cluster, {:started, :any})
+  @doc "Records the work, and returns whether it is new."
+  @spec put_new(atom, :ring | :pool | :singleton, name :: term) :: boolean
+  def put_new(cluster, kind, name), do: :ets.insert_new(cluster, {key(kind, name)})
 
   defp key(kind, name),
     do: {:started, :erlang.phash2({kind, Tiebeam.Registry.Name.normalize(name)}, @hashes)}

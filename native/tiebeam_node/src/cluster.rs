@@ -125,8 +125,6 @@ struct OpenedCore {
     core: Cluster,
     /// Whether the node takes part in a Raft group.
     is_participant: bool,
-    /// Whether its disk had Raft data.
-    has_data: bool,
     writer: Writer,
     dials: Dials,
     witness: Option<AnyWitness>,
@@ -246,9 +244,6 @@ impl Node {
         let (requests, request_rx) = mpsc::channel(MAX_REQUESTS);
         let previous = self.extension::<Tables>().latest(&registered);
         let (handle, outputs) = self.new_handle(&opened, &registered, requests);
-        if opened.has_data {
-            handle.set_resumed();
-        }
         let mut driver = self.new_driver(opened, &handle, outputs);
 
         process.monitor_nodes();
@@ -363,7 +358,6 @@ impl Node {
         Ok(OpenedCore {
             core,
             is_participant,
-            has_data: sources.has_data,
             writer,
             dials,
             witness,

@@ -212,9 +212,6 @@ defmodule Tiebeam.Placement.GateTest do
   end
 
   test "errors distinguish undelivered from possibly handled requests" do
-    for kind <- [:singleton, :ring],
-        do: Tiebeam.Table.Started.put(elem(@name, 0), {:tiebeam, kind, elem(@name, 1)})
-
     assert Singleton.call(@name, :get, timeout: 10) == {:error, :unavailable}
     assert DynamicSupervisor.call(@name, 1, :get, timeout: 10) == {:error, :unavailable}
     start(:child)

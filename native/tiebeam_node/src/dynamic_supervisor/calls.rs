@@ -105,9 +105,9 @@ impl DynamicSupervisor {
         let find = || self.find(&id, deadline);
         let has_successor = |child: &Pid| self.has_successor(&id, child);
         let reply = gate::send(ring_spec, request, timeout, find, has_successor).await?;
-        reply.ok_or_else(|| match ring_spec.is_never_started() {
-            true => RingError::NeverStarted(ring_spec.name.clone()).into(),
-            false => ClusterChildError::Unavailable,
+        reply.ok_or_else(|| {
+            ring_spec.warn_if_unknown();
+            ClusterChildError::Unavailable
         })
     }
 

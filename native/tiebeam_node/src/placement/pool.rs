@@ -260,7 +260,7 @@ impl ClusterPool {
     /// the call is retried on another. No call is handled twice.
     ///
     /// # Errors
-    /// - [`RouteError::NoWorker`], [`RouteError::NeverStarted`]: no worker received the request.
+    /// - [`RouteError::NoWorker`]: no worker received the request.
     /// - [`RouteError::Call`]: the worker may have handled the request. If it freezes, the call
     ///   ends when others take over, with [`CallError::Exit`] and the reason `{replaced, Text}`.
     ///
@@ -287,10 +287,10 @@ impl ClusterPool {
         let reply = gate::send(&self.spec, request, timeout, find, has_successor).await?;
         match reply {
             Some(reply) => Ok(Node::read_reply(reply)?),
-            None if self.spec.is_never_started() => {
-                Err(RouteError::NeverStarted(self.spec.name.clone()))
+            None => {
+                self.spec.warn_if_unknown();
+                Err(RouteError::NoWorker)
             }
-            None => Err(RouteError::NoWorker),
         }
     }
 
@@ -424,10 +424,6 @@ pub enum RouteError {
     /// No worker for the route was reachable in time. The request was not delivered.
     #[error("no worker is available; check that a reachable node has started the pool")]
     NoWorker,
-    /// No node has run the pool since this node joined, and all are up. This is no
-    /// outage. A node that has resumed from its disk never returns it.
-    #[error("no node has run the pool {0} since this node joined; check its name")]
-    NeverStarted(Name),
     /// The key is too long, or is not a valid name.
     #[error("{0}")]
     Name(NameError),
@@ -446,7 +442,7 @@ impl Failure for RouteError {
     fn is_retryable(&self) -> bool {
         match self {
             Self::NoWorker => true,
-            Self::NeverStarted(_) | Self::Name(_) => false,
+            Self::Name(_) => false,
             Self::Call(error) => error.is_retryable(),
         }
     }
@@ -454,7 +450,7 @@ impl Failure for RouteError {
     fn is_outage(&self) -> bool {
         match self {
             Self::NoWorker => true,
-            Self::NeverStarted(_) | Self::Name(_) => false,
+            Self::Name(_) => false,
             Self::Call(error) => error.is_outage(),
         }
     }

@@ -29,6 +29,7 @@ use crate::cluster::raft::{Claims, LeaseReader};
 use crate::cluster::registry::Registration;
 use crate::node::Node;
 use crate::term::name::Name;
+use crate::util::log::warn;
 use crate::util::time::core_duration;
 
 const DEFAULT_SETTLE: Duration = Duration::from_millis(500);
@@ -153,13 +154,20 @@ impl Spec {
         Name::from((Atom::of("tiebeam"), self.kind.tag(), &self.name))
     }
 
-    /// Whether a call that has found no process is a mistake, usually in the name, and no outage.
+    /// Logs a hint, once, if a call has found no process because no node has started the work.
     /// `Tiebeam.Placement.Absence` has the same rule.
-    pub(crate) fn is_never_started(&self) -> bool {
-        let is_unheard_of = |name: Name| self.cluster.is_unheard_of(&name);
-        is_unheard_of(self.group())
-            && (self.kind != SpecKind::Singleton || is_unheard_of(Self::server(&self.name)))
-            && self.holder(0).is_none()
+    pub(crate) fn warn_if_unknown(&self) {
+        let is_unknown = |name: Name| self.cluster.take_unknown(&name);
+        if self.holder(0).is_none()
+            && is_unknown(self.group())
+            && (self.kind != SpecKind::Singleton || is_unknown(Self::server(&self.name)))
+        {
+            let label = self.label();
+            warn!(
+                "no node has run the {label} since this node joined; check its name, and that a \
+                 node starts it"
+            );
+        }
     }
 
     /// Returns the group of a pool's workers.

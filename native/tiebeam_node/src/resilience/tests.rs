@@ -123,10 +123,7 @@ fn class_of_error(name: &str) -> String {
         "RegistryError::Timeout" => class(RegistryError::Timeout(Duration::ZERO)),
         "RegistryError::Unknown" => class(RegistryError::Unknown),
         "RingError::Failed" => class(RingError::Failed(text)),
-        "RingError::NeverStarted" => class(RingError::NeverStarted("a".into())),
         "RingError::NoSuchPartition" => class(RingError::NoSuchPartition { partition: 1 }),
-        "RouteError::NeverStarted" => class(RouteError::NeverStarted("a".into())),
-        "SingletonError::NeverStarted" => class(SingletonError::NeverStarted("a".into())),
         "OutboxError::TooLong" => class(OutboxError::TooLong { bytes: 2 }),
         "SendError::Ended" => class(SendError::Ended),
         "SendError::Partial" => class(SendError::Partial {

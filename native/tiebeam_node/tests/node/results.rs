@@ -134,12 +134,14 @@ async fn known_failures_are_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn work_that_was_never_started_is_no_outage() {
-    let nodes = TestCluster::start(2).await;
+async fn unknown_work_is_an_outage_with_one_hint() {
+    crate::logs::capture();
+    let nodes = TestCluster::start(1).await;
     let cluster = nodes.handle(0);
-    let outages = async || {
-        let (ring, pool) = (cluster.ring("a", 1), cluster.pool("a"));
-        let (singleton, children) = (cluster.singleton("a"), cluster.dynamic_supervisor("a"));
+    let call_all = async |name: &str| {
+        let (ring, pool) = (cluster.ring(name, 1), cluster.pool(name));
+        let singleton = cluster.singleton(name);
+        let children = cluster.dynamic_supervisor(format!("{name} children"));
         let errors: [Box<dyn Failure>; 4] = [
             Box::new(ring.call::<_, Term>(1, &1, BRIEF).await.unwrap_err()),
             Box::new(
@@ -150,33 +152,26 @@ async fn work_that_was_never_started_is_no_outage() {
             Box::new(singleton.call::<_, Term>(&1, BRIEF).await.unwrap_err()),
             Box::new(children.call::<_, Term>(1, &1, BRIEF).await.unwrap_err()),
         ];
-        errors.map(|error| error.is_outage())
+        assert!(errors.iter().all(|it| it.is_outage() && it.is_retryable()));
     };
-    eventually("all are mistakes", async || outages().await == [false; 4]).await;
+    let hints = |name: &str| {
+        let lines = crate::logs::containing(tracing::Level::WARN, "no node has run");
+        lines.iter().filter(|line| line.contains(name)).count()
+    };
+    eventually("each has a hint", async || {
+        call_all("misspelt").await;
+        hints("misspelt") >= 4
+    })
+    .await;
+    call_all("misspelt").await;
 
-    let member = nodes.handle(1).pool("a").start(|_| Access).unwrap();
-    let pool = cluster.pool("a");
+    let pool = cluster.pool("withdrawn");
+    let member = pool.start(|_| Access).unwrap();
     eventually("the pool runs", async || !pool.workers().is_empty()).await;
     member.drain().await;
-    eventually("the pool is gone", async || pool.workers().is_empty()).await;
-    assert_eq!(outages().await, [false, true, false, false]);
-
-    // The work may be that node's.
-    nodes.kill_node(1).await;
-    eventually("all are outages", async || outages().await == [true; 4]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn node_that_resumes_from_its_disk_reports_an_outage() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut nodes = TestCluster::start_with(1, |_, config| config.data_dir(directory.path())).await;
-    nodes.restart_node(0).await;
-    let cluster = nodes.handle(0);
-    let is_ready = async || cluster.readiness() == Some(tiebeam_node::Readiness::Ready);
-    eventually("the node is ready", is_ready).await;
-    let pool = cluster.pool("a");
-    let result = pool.call::<_, Term>(Route::Any, &1, BRIEF).await;
-    assert_eq!(error(result), "NoWorker");
+    call_all("withdrawn").await;
+    eventually("the others have a hint", async || hints("withdrawn") >= 3).await;
+    assert_eq!([hints("misspelt"), hints("withdrawn")], [4, 3]);
 }
 
 /// Calls itself in `init`, and reports the error.

@@ -155,14 +155,11 @@ async fn extended_timeouts_apply_and_name_the_callers_limit() {
     let (node, cluster) = single_node().await;
     let (supervisor, control) = probes(&cluster, "timeouts");
     let limit = Duration::from_millis(200);
-    tiebeam_node::testing::eventually("an early request is a mistake", async || {
-        let unowned = supervisor.timeout(limit).terminate_child(0).await;
-        matches!(
-            unowned.unwrap_err(),
-            ClusterChildError::Ring(RingError::NeverStarted(_))
-        )
-    })
-    .await;
+    let unowned = supervisor.timeout(limit).terminate_child(0).await;
+    assert!(matches!(
+        unowned.unwrap_err(),
+        ClusterChildError::Ring(RingError::NoOwner { .. })
+    ));
     supervisor.start().unwrap();
     add(&supervisor, 0, "stateless", Restart::Permanent).await;
     let blocked = supervisor.call::<_, u64>(0, &Request::Block, limit).await;

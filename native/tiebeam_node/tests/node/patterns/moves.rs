@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use tiebeam_node::{
     Answer, CallError, ChildError, ClusterChild, ClusterChildError, DynamicSupervisor, Flow,
-    GenServer, Process, ReplyTo, Restart, RingError, Route,
+    GenServer, Process, ReplyTo, Restart, Route,
 };
 use tokio::sync::Semaphore;
 use tracing::Level;
@@ -240,10 +240,7 @@ async fn only_unhandled_calls_are_retried() {
     let missing = cluster.dynamic_supervisor("nobody");
     let late = missing.cast(2, "idle", Duration::from_millis(10)).await;
     assert!(
-        matches!(
-            late,
-            Err(ClusterChildError::Ring(RingError::NeverStarted(_)))
-        ),
+        matches!(late, Err(ClusterChildError::Unavailable)),
         "{late:?}"
     );
     node.stop().await;

@@ -87,12 +87,9 @@ async fn pool_runs_one_worker_per_node() {
     })
     .await;
     let short_timeout = Duration::from_millis(100);
-    tiebeam_node::testing::eventually("an early call is a mistake", async || {
-        let pool = pool(&fixture, 0);
-        let missing = pool.call::<i64, (usize, i64)>(Route::Any, &1, short_timeout);
-        matches!(missing.await.unwrap_err(), RouteError::NeverStarted(_))
-    })
-    .await;
+    let unstarted = pool(&fixture, 0);
+    let missing = unstarted.call::<i64, (usize, i64)>(Route::Any, &1, short_timeout);
+    assert!(matches!(missing.await.unwrap_err(), RouteError::NoWorker));
     let gate = Gate::new();
     let part = |at: usize| work_at(&pool(&fixture, at).release_timeout(DEADLINE), at, &gate);
     let mut members: Vec<_> = (0..3).map(part).collect();

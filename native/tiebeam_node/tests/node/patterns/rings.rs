@@ -253,12 +253,9 @@ async fn unserviceable_requests_are_rejected() {
     let fixture = Fixture::start().await;
     let history = History::default();
     let short_timeout = Duration::from_millis(200);
-    tiebeam_node::testing::eventually("an early call is a mistake", async || {
-        let ring = ring(&fixture, 0);
-        let missing = ring.call::<i64, i64>("k", &1, short_timeout);
-        matches!(missing.await.unwrap_err(), RingError::NeverStarted(_))
-    })
-    .await;
+    let unstarted = ring(&fixture, 0);
+    let missing = unstarted.call::<i64, i64>("k", &1, short_timeout).await;
+    assert!(matches!(missing.unwrap_err(), RingError::NoOwner { .. }));
     let member = join_ring(&fixture, 0, &history);
     let owners = spread(&fixture, &[0], 12).await;
     await_owner_events(&history, &owners).await;

@@ -32,11 +32,8 @@ impl GenServer for Recorder {
 async fn calls_survive_failover(is_eventual: bool) {
     let cluster = TestCluster::start_with(3, |_, _| settings(LONG_SESSION)).await;
     let (caller, history) = (cluster.handle(0).singleton("db"), History::default());
-    tiebeam_node::testing::eventually("an early call is a mistake", async || {
-        let early = caller.call::<_, Pid>(&9, Duration::from_millis(20)).await;
-        matches!(early.unwrap_err(), SingletonError::NeverStarted(_))
-    })
-    .await;
+    let early = caller.call::<_, Pid>(&9, Duration::from_millis(20)).await;
+    assert!(matches!(early.unwrap_err(), SingletonError::Unavailable));
     // An eventual singleton briefly runs twice if two nodes find it free. So a standby joins only
     // once it sees the active node, and a node whose server has crashed stays in its cooldown.
     let start = |index: usize| {
