@@ -17,7 +17,14 @@ defmodule Tiebeam.Status.Inventory do
   @max_integer 0x7FFF_FFFF_FFFF_FFFF
 
   # A node is absent until it is found among the participants.
-  @share %{state: :absent, reason: nil, supervisor?: false, slots: 0, processes: 0}
+  @share %{
+    state: :absent,
+    reason: nil,
+    supervisor?: false,
+    handoff?: false,
+    slots: 0,
+    processes: 0
+  }
 
   @doc """
   Reads the local tables, in time linear in their size. Singletons and placed work have their names
@@ -156,7 +163,8 @@ defmodule Tiebeam.Status.Inventory do
   defp describe(share, metadata) do
     has? = fn key, value -> match?(%{^key => ^value}, metadata) end
     reason = Enum.find([:operator, :unable, :failing, :no_handoff], &has?.(:cordon_reason, &1))
-    %{share | state: state(metadata), reason: reason, supervisor?: has?.(:reservations, true)}
+    share = %{share | state: state(metadata), reason: reason}
+    %{share | supervisor?: has?.(:reservations, true), handoff?: has?.(:handoff, true)}
   end
 
   defp state(%{draining: true}), do: :draining
@@ -198,10 +206,14 @@ defmodule Tiebeam.Status.Inventory do
 
   defp placement_row({kind, name, term, shares}) do
     supervisor? = Enum.any?(Map.values(shares), & &1.supervisor?)
+    handoff? = Enum.any?(Map.values(shares), &(&1.handoff? and &1.state != :draining))
 
     nodes =
-      for {node, share} <- Enum.sort(shares),
-          do: share |> Map.delete(:supervisor?) |> Map.put(:node, node)
+      for {node, share} <- Enum.sort(shares) do
+        avoided? = handoff? and not share.handoff? and share.state == :open
+        share = if avoided?, do: %{share | state: :cordoned, reason: :no_handoff}, else: share
+        share |> Map.drop([:supervisor?, :handoff?]) |> Map.put(:node, node)
+      end
 
     %{kind: if(supervisor?, do: :supervisor, else: kind), name: name, term: term, nodes: nodes}
   end

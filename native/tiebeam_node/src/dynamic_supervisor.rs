@@ -44,7 +44,7 @@ use crate::util::paused_clock::pace;
 pub use child::ClusterChild;
 pub use failing::FailingChild;
 use owner::tagged;
-use partitions::{KEEPS_STATES, Partitions, Settings};
+use partitions::{Partitions, Settings};
 
 /// Registry scope for child names.
 const SCOPE: &str = "tiebeam_children";
@@ -397,7 +397,6 @@ impl DynamicSupervisor {
         let mut ring_spec = self.ring.spec.clone();
         ring_spec.retains_claims = true;
         ring_spec.meta.push((RESERVATIONS, Term::atom("true")));
-        ring_spec.meta.push((KEEPS_STATES, Term::atom("true")));
         ring_spec.start(move |_| Partitions::new(settings.clone(), me.clone()))
     }
 
@@ -479,8 +478,7 @@ impl DynamicSupervisor {
     /// # Errors
     /// [`ClusterChildError::Child`] with [`ChildError::Running`] if the child runs, or with
     /// [`ChildError::NotFound`] if there is no such child. [`ClusterChildError::Ring`] as for
-    /// [`start_child`](Self::start_child), or with [`RingError::BadRequest`] if the owner runs
-    /// release 0.2.0.
+    /// [`start_child`](Self::start_child).
     ///
     /// # Cancel safety
     /// Once polled, the state may be deleted even if the future is dropped.

@@ -452,22 +452,10 @@ impl Reconciler {
             Some(CordonReason::Operator)
         } else if is_unable {
             Some(CordonReason::Unable)
-        } else if self.drops_states() {
-            Some(CordonReason::NoHandoff)
         } else {
             self.backs_off(now).then_some(CordonReason::Failing)
         };
         self.participant.cordoned = self.cordon_reason.is_some();
-    }
-
-    /// Whether this node would drop states that another one keeps. It says so, because nodes of
-    /// release 0.2.0 would assign it slots.
-    fn drops_states(&self) -> bool {
-        let view = self
-            .snapshot
-            .as_ref()
-            .map(|snapshot| self.settings.view(snapshot));
-        view.is_some_and(|view| view.would_drop_states(&self.participant))
     }
 
     /// Whether an inherited cordon must let this node claim slots. A cordoned node keeps its work,

@@ -31,10 +31,6 @@ use crate::util::time::core_duration;
 /// The key that an importer writes when it has finished.
 const IMPORTED: &str = "tiebeam/imported";
 
-/// Metadata key of a participant that reads states in parts, respects all reservations and forwards
-/// requests to their holders. Release 0.2.0 limits its handoffs beside one that lacks it.
-pub(super) const KEEPS_STATES: &str = "keeps_states";
-
 /// A supervisor's settings.
 #[derive(Clone)]
 pub(super) struct Settings {

@@ -6,8 +6,7 @@ use tiebeam_wire::Term;
 use crate::node::process::ReplyTo;
 use crate::term::typed;
 
-/// The mark of a call that holds up other requests of a ring, and the metadata key of a participant
-/// that sets it. Beside one without that key, release 0.2.0 lets any call overtake a waiting cast.
+/// The mark of a call that holds up other requests of a ring.
 pub(crate) const CAST_WAITS: &str = "cast_waits";
 
 /// The mark of a handler's call to its own key. It never leaves the node.

@@ -38,7 +38,7 @@ pub enum Refusal {
     NoSuchSlot,
     /// The node is draining.
     Draining,
-    /// The node is cordoned.
+    /// The node is cordoned, or lacks the handoff that another one has.
     Cordoned,
     /// The node has reached its limit of pinned slots.
     TooManyPins,
@@ -163,13 +163,15 @@ impl Reconciler {
             return None;
         };
         let pinned = &self.participant.pinned;
+        let view = self.snapshot.as_ref().map(|it| self.settings.view(it));
+        let drops_states = view.is_some_and(|view| view.would_drop_states(&self.participant));
         match () {
             () if self.settings.sharing != Sharing::Spread || *slot >= self.settings.slots => {
                 Some(Refusal::NoSuchSlot)
             }
             () if pinned.contains(slot) => None,
             () if self.participant.draining => Some(Refusal::Draining),
-            () if self.participant.cordoned => Some(Refusal::Cordoned),
+            () if self.participant.cordoned || drops_states => Some(Refusal::Cordoned),
             () if pinned.len() >= MAX_PINS.min(self.settings.most) => Some(Refusal::TooManyPins),
             () if !self.is_eligible() => Some(Refusal::NotEligible),
             () => None,

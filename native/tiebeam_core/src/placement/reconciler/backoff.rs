@@ -24,8 +24,6 @@ pub enum CordonReason {
     Unable,
     /// It is in a backoff, because a slot's work failed on it.
     Failing,
-    /// It has no handoff, so it would drop the states that other nodes keep.
-    NoHandoff,
 }
 
 impl CordonReason {
@@ -35,7 +33,6 @@ impl CordonReason {
             Self::Operator => "operator",
             Self::Unable => "unable",
             Self::Failing => "failing",
-            Self::NoHandoff => "no_handoff",
         }
     }
 }

@@ -90,6 +90,8 @@ struct Share {
     reason: Option<&'static str>,
     #[serde(skip)]
     is_supervisor: bool,
+    #[serde(skip)]
+    has_handoff: bool,
     /// The name of the work.
     #[serde(skip)]
     term: Term,
@@ -263,8 +265,14 @@ impl Unowned {
 }
 
 impl Placed {
-    fn new(((kind, name), shares): ((&'static str, String), BTreeMap<String, Share>)) -> Self {
+    fn new(((kind, name), mut shares): ((&'static str, String), BTreeMap<String, Share>)) -> Self {
         let supervisor = shares.values().any(|share| share.is_supervisor);
+        let has_handoff = (shares.values()).any(|it| it.has_handoff && it.state != "draining");
+        for share in shares.values_mut() {
+            if has_handoff && !share.has_handoff && share.state == "open" {
+                (share.state, share.reason) = ("cordoned", Some("no_handoff"));
+            }
+        }
         Self {
             kind: if supervisor { "supervisor" } else { kind },
             name,
@@ -284,6 +292,7 @@ impl Share {
         let mut reasons = ["operator", "unable", "failing", "no_handoff"].into_iter();
         self.reason = reasons.find(|reason| has("cordon_reason", reason));
         self.is_supervisor = has("reservations", "true");
+        self.has_handoff = has("handoff", "true");
     }
 }
 
@@ -297,6 +306,7 @@ impl Shares {
             state: "absent",
             reason: None,
             is_supervisor: false,
+            has_handoff: false,
             term: name.clone(),
             slots: 0,
             processes: 0,

@@ -37,7 +37,7 @@ pub enum DiscardError {
     /// No owner confirmed in time that the partition is down.
     #[error("timed out waiting for the partition's owner; try again")]
     NoOwner,
-    /// The owner does not know the request. It runs release 0.2.0, or a supervisor of this name.
+    /// The owner does not know the request, because it runs a supervisor of this name.
     #[error("the owner rejected the request: {0}")]
     Refused(Term),
     /// The Raft group did not answer.

@@ -1,5 +1,4 @@
 use super::*;
-use crate::placement::reconciler::CordonReason;
 
 fn keeper() -> Participant {
     Participant {
@@ -35,8 +34,15 @@ fn node_without_a_handoff_claims_only_once_no_other_has_one() {
             .participants
             .insert(node("b@h"), peer.clone());
         assert_eq!(driver.wait(Duration::from_secs(60)), []);
-        let reason = driver.reconciler.cordon_reason();
-        assert_eq!(reason, Some(CordonReason::NoHandoff));
+        let pin = Event::AdminRequest {
+            request: AdminRequest::Pin(0),
+            call: 1,
+        };
+        let refused = Action::Answer {
+            call: 1,
+            result: Err(Refusal::Cordoned),
+        };
+        assert_eq!(driver.handle(pin), [refused]);
 
         peer.draining = true;
         driver.snapshot.participants.insert(node("b@h"), peer);
