@@ -17,8 +17,8 @@
 // 2. There, `manager/requests` makes it a `request`, and puts it into the partition's `queue`.
 //    While the partition moves, `manager/casts` keeps it for the next owner.
 // 3. `ring/dispatch` moves it to `ring/schedule`, behind its key's other requests.
-// 4. A worker takes it from there. `ring` decodes it and runs the handler. A panic on a poisoned
-//    lock goes to `ring/poison`.
+// 4. A worker takes it from there. `ring/handler` decodes it for the handler. A panic on a
+//    poisoned lock goes to `ring/poison`.
 //
 // The path of a call:
 //

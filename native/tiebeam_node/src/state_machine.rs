@@ -231,7 +231,9 @@ impl<M: StateMachine> Machine<M> {
         if !self.cluster.claims().is_participant() {
             return Err(LeadershipError::NoGroup);
         }
+        let requests = Arc::new(Mutex::new(mpsc::channel(1).0));
         let spec = Spec {
+            requests: Arc::clone(&requests),
             cluster: self.cluster.clone(),
             name: self.name.clone(),
             snapshot_interval: self.snapshot_interval,
@@ -241,8 +243,9 @@ impl<M: StateMachine> Machine<M> {
             init: Arc::new(Mutex::new(Box::new(init))),
         };
         let label = format!("state machine {:?}", self.name);
-        let replica = Supervised::start(&self.cluster, label, self.rejoins, spec);
+        let replica = Supervised::start(&self.cluster, label, self.rejoins, Box::new(spec));
         Ok(MachineHandle {
+            requests,
             replica: replica.map_err(|error| match error {
                 LeadershipError::AlreadyStarted { .. } => BAD_PROCESS_NAME,
                 error => error,
@@ -253,8 +256,12 @@ impl<M: StateMachine> Machine<M> {
     }
 }
 
+/// The channel to the latest replica.
+type Requests<M> = Arc<Mutex<mpsc::Sender<ReplicaRequest<M>>>>;
+
 /// What each start of a replica needs.
-struct Spec<M> {
+struct Spec<M: StateMachine> {
+    requests: Requests<M>,
     cluster: ClusterHandle,
     name: String,
     snapshot_interval: u64,
@@ -265,8 +272,6 @@ struct Spec<M> {
 }
 
 impl<M: StateMachine> Child for Spec<M> {
-    type Channel = mpsc::Sender<ReplicaRequest<M>>;
-
     fn spawn(&self) -> Result<Process, LeadershipError> {
         let node = self.cluster.node();
         let Some(name) = &self.process else {
@@ -278,7 +283,7 @@ impl<M: StateMachine> Child for Spec<M> {
         })
     }
 
-    fn run(&self, process: Process) -> Result<Self::Channel, LeadershipError> {
+    fn run(&self, process: Process) -> Result<(), LeadershipError> {
         let node = self.cluster.node();
         let (requests, request_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
         let settings = Settings {
@@ -296,7 +301,8 @@ impl<M: StateMachine> Child for Spec<M> {
         );
         self.status.lock().started();
         node.run(process, |process| replica.run(process, request_rx));
-        Ok(requests)
+        *self.requests.lock() = requests;
+        Ok(())
     }
 
     fn failed(&self, reason: &Term) {
@@ -316,7 +322,8 @@ impl<M> fmt::Debug for Machine<M> {
 /// A cloneable handle to this node's state machine replica. The replica keeps running when all
 /// handles are dropped.
 pub struct MachineHandle<M: StateMachine> {
-    replica: Arc<Supervised<mpsc::Sender<ReplicaRequest<M>>>>,
+    replica: Arc<Supervised>,
+    requests: Requests<M>,
     cluster: ClusterHandle,
     timeout: Duration,
 }
@@ -325,6 +332,7 @@ impl<M: StateMachine> Clone for MachineHandle<M> {
     fn clone(&self) -> Self {
         Self {
             replica: Arc::clone(&self.replica),
+            requests: Arc::clone(&self.requests),
             cluster: self.cluster.clone(),
             timeout: self.timeout,
         }
@@ -425,7 +433,8 @@ impl<M: StateMachine> MachineHandle<M> {
         node.send_exit(self.pid(), Term::atom("shutdown"));
         self.replica.exited().await;
         // The replica's task may briefly outlive its process.
-        self.replica.channel().closed().await;
+        let requests = self.requests.lock().clone();
+        requests.closed().await;
     }
 
     async fn request<T>(
@@ -436,7 +445,8 @@ impl<M: StateMachine> MachineHandle<M> {
     ) -> Result<T, LeadershipError> {
         let _pace = pace();
         let reply = async {
-            let sent = self.replica.channel().send(request).await;
+            let requests = self.requests.lock().clone();
+            let sent = requests.send(request).await;
             sent.map_err(|_| LeadershipError::Ended)?;
             reply_rx.await.map_err(|_| LeadershipError::Ended)?
         };

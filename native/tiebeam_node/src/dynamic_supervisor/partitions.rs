@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde::ser::Error as _;
 use tiebeam_core::NodeName;
 use tiebeam_core::dynamic_supervisor::{Limits, partition};
@@ -135,14 +136,8 @@ impl Partitions {
         nodes.retain(|node| *node != self.me && !ring_spec.is_beam(node));
         Peers { nodes, is_excluded }
     }
-}
 
-impl Work for Partitions {
-    async fn run(self: Arc<Self>, slot: Slot, _ring_spec: Arc<Spec>) -> Result<(), Term> {
-        Driver::new(self, slot)?.run().await
-    }
-
-    async fn background(&self) -> Infallible {
+    async fn watch_imports(&self) -> Infallible {
         loop {
             let kv = self.settings.ring_spec.cluster.kv();
             if let Ok((mut changes, _)) = kv.watch_from(IMPORTED.as_bytes(), Overflow::Skip).await {
@@ -154,6 +149,16 @@ impl Work for Partitions {
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+}
+
+impl Work for Partitions {
+    fn run(self: Arc<Self>, slot: Slot, _: Arc<Spec>) -> BoxFuture<'static, Result<(), Term>> {
+        Box::pin(async move { Driver::new(self, slot)?.run().await })
+    }
+
+    fn background(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(self.watch_imports())
     }
 
     fn is_excluded(&self) -> bool {

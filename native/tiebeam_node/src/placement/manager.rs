@@ -71,12 +71,12 @@ enum JobResult {
     Unfollowed,
 }
 
-struct Manager<W: Work> {
+struct Manager {
     spec: Arc<Spec>,
     reconciler: Reconciler,
     /// Time origin of the slot reconciler.
     origin: Instant,
-    work: Arc<W>,
+    work: Arc<dyn Work>,
     runners: Runners,
     casts: Casts,
     /// Claim requests and runners. They are cancelled before the claimant exits.
@@ -114,7 +114,7 @@ struct Manager<W: Work> {
     moving: watch::Sender<bool>,
 }
 
-impl<W: Work> Drop for Manager<W> {
+impl Drop for Manager {
     /// A manager that is killed still has slots.
     fn drop(&mut self) {
         for slot in self.runners.clear() {
@@ -123,10 +123,10 @@ impl<W: Work> Drop for Manager<W> {
     }
 }
 
-impl<W: Work> Manager<W> {
+impl Manager {
     fn new(
         spec: Arc<Spec>,
-        work: W,
+        work: Arc<dyn Work>,
         placeholder: Placeholder,
         crash_loops: Arc<CrashLoops>,
         pid: &Pid,
@@ -148,7 +148,7 @@ impl<W: Work> Manager<W> {
             reconciler,
             leaving: spec.cluster.leaving()?,
             origin: Instant::now(),
-            work: Arc::new(work),
+            work,
             jobs: node.runtime().jobs(),
             claimant: node.spawn_anonymous()?,
             runners,
@@ -178,13 +178,13 @@ impl<W: Work> Manager<W> {
         mut process: Process,
         mut commands: mpsc::UnboundedReceiver<Command>,
     ) -> Result<(), Term> {
-        if W::READS_TYPED_REQUESTS {
+        if self.work.reads_typed_requests() {
             process.defer_requests();
         }
         process.refuse_system_messages();
         let own = process.pid().clone();
         let (claims, work) = (self.spec.claims.clone(), Arc::clone(&self.work));
-        let mut background = std::pin::pin!(work.background());
+        let mut background = work.background();
         let mut drop_log = std::pin::pin!(Arc::clone(&self.runners.dropped_casts).log());
         let (mut served, mut is_lagging) = (true, false);
         let mut updates = self.spec.updates();
@@ -578,7 +578,7 @@ impl<W: Work> Manager<W> {
         let slot = self.runners.add(slot, Lease::new(session, token), limits);
         let id = slot.id;
         self.casts.feed(slot.number(), &self.runners);
-        let runner = Box::pin(Arc::clone(&self.work).run(slot, Arc::clone(&self.spec)));
+        let runner = Arc::clone(&self.work).run(slot, Arc::clone(&self.spec));
         self.jobs
             .spawn(async move { JobResult::Exited(id, caught(runner).await.flatten()) });
     }

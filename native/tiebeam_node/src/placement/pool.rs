@@ -32,7 +32,7 @@ use crate::resilience::Failure;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::term::typed;
-pub(crate) use workers::Workers;
+pub(crate) use workers::{Factory, Workers};
 
 /// A pool of workers spread across the cluster, callable from any node. For a node-local pool, use
 /// [`WorkerPool`](crate::WorkerPool). Clones share the same pool.
@@ -166,7 +166,11 @@ impl ClusterPool {
         S: GenServer,
         F: Fn(Option<Token>) -> S + Send + Sync + 'static,
     {
-        let (group, worker) = (Spec::workers(&self.spec.name), Arc::new(worker));
+        self.start_workers(Arc::new(worker))
+    }
+
+    fn start_workers(&self, worker: Arc<dyn Factory>) -> Result<TaskMember, LeadershipError> {
+        let group = Spec::workers(&self.spec.name);
         self.spec
             .start(move |spec| Workers::new(spec, group.clone(), Arc::clone(&worker)))
     }

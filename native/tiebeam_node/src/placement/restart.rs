@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -29,56 +30,46 @@ pub(crate) fn is_orderly(reason: &Term) -> bool {
 
 /// Starts the instances of a supervised process.
 pub(crate) trait Child: Send + 'static {
-    /// What handles use to reach an instance.
-    type Channel: Clone + Send;
-
     /// Creates the process of the next instance.
     fn spawn(&self) -> Result<Process, LeadershipError>;
 
-    fn run(&self, process: Process) -> Result<Self::Channel, LeadershipError>;
+    /// Runs the instance, and gives the handles a channel to it.
+    fn run(&self, process: Process) -> Result<(), LeadershipError>;
 
     /// Called when an instance has failed, with its exit reason.
     fn failed(&self, _reason: &Term) {}
 
     /// Waits between two instances.
-    fn back_off(&self, delay: Duration) -> impl Future<Output = ()> + Send {
-        sleep(delay)
+    fn back_off(&self, delay: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(sleep(delay))
     }
 }
 
 /// A handle to a process that is restarted when it fails, also after all handles are dropped.
-pub(crate) struct Supervised<C> {
+pub(crate) struct Supervised {
     cluster: ClusterHandle,
     supervisor: Pid,
     pids: Pids,
-    state: Mutex<State<C>>,
+    is_stopped: Mutex<bool>,
     stop: Notify,
 }
 
-struct State<C> {
-    channel: C,
-    is_stopped: bool,
-}
-
-impl<C: Clone + Send + 'static> Supervised<C> {
+impl Supervised {
     /// Starts the first instance, which without `restarts` is the only one. `label` names the work
     /// in the log and the health check.
     pub(crate) fn start(
         cluster: &ClusterHandle,
         label: String,
         restarts: bool,
-        child: impl Child<Channel = C>,
+        child: Box<dyn Child>,
     ) -> Result<Arc<Self>, LeadershipError> {
         let supervisor = cluster.node().spawn_anonymous()?;
-        let (pid, channel) = start_instance(&child, &supervisor)?;
+        let pid = start_instance(&*child, &supervisor)?;
         let handle = Arc::new(Self {
             cluster: cluster.clone(),
             supervisor: supervisor.pid().clone(),
             pids: Pids::new(pid),
-            state: Mutex::new(State {
-                channel,
-                is_stopped: false,
-            }),
+            is_stopped: Mutex::new(false),
             stop: Notify::new(),
         });
         if restarts {
@@ -100,13 +91,9 @@ impl<C: Clone + Send + 'static> Supervised<C> {
         &self.pids.last().pid
     }
 
-    pub(crate) fn channel(&self) -> C {
-        self.state.lock().channel.clone()
-    }
-
     /// Makes the latest instance the last one.
     pub(crate) fn stop_restarting(&self) {
-        self.state.lock().is_stopped = true;
+        *self.is_stopped.lock() = true;
         self.stop.notify_one();
     }
 
@@ -116,7 +103,7 @@ impl<C: Clone + Send + 'static> Supervised<C> {
         self.cluster.node().wait_for_exit(self.pid()).await;
     }
 
-    async fn supervise(&self, mut process: Process, label: &str, child: impl Child<Channel = C>) {
+    async fn supervise(&self, mut process: Process, label: &str, child: Box<dyn Child>) {
         let (mut delays, mut started) = (BACKOFF.start(), Instant::now());
         while let Some(signal) = process.recv().await {
             let mut reason = match signal {
@@ -141,14 +128,13 @@ impl<C: Clone + Send + 'static> Supervised<C> {
                 warn!("{label} failed on this node, restarting it in {delay:.1?}: {reason}");
                 child.back_off(delay).await;
                 // Under the lock, so that a stop cannot miss the new instance.
-                let mut state = self.state.lock();
-                if state.is_stopped || self.is_leaving() {
+                let is_stopped = self.is_stopped.lock();
+                if *is_stopped || self.is_leaving() {
                     return;
                 }
-                match start_instance(&child, &process) {
-                    Ok((pid, channel)) => {
+                match start_instance(&*child, &process) {
+                    Ok(pid) => {
                         self.pids.push(pid);
-                        state.channel = channel;
                         break;
                     }
                     Err(LeadershipError::AlreadyStarted { .. }) => {
@@ -169,14 +155,12 @@ impl<C: Clone + Send + 'static> Supervised<C> {
 }
 
 /// Monitors the instance before it runs, so that its exit reason is known.
-fn start_instance<T: Child>(
-    child: &T,
-    supervisor: &Process,
-) -> Result<(Pid, T::Channel), LeadershipError> {
+fn start_instance(child: &dyn Child, supervisor: &Process) -> Result<Pid, LeadershipError> {
     let process = child.spawn()?;
     let pid = process.pid().clone();
     supervisor.monitor(&pid);
-    Ok((pid, child.run(process)?))
+    child.run(process)?;
+    Ok(pid)
 }
 
 /// The pids of all instances, as an append-only list: handles lend them out by reference. The

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_core::placement::release::Mode;
 use tiebeam_wire::Term;
@@ -31,23 +31,21 @@ pub(crate) const LOST_CLAIM_TIMEOUT: Duration = Duration::from_millis(50);
 pub(crate) const MAX_CALLS: usize = 1024;
 
 /// The work that a node runs for its slots. An internal trait, implemented by each placement
-/// pattern.
+/// pattern. The manager uses it as a trait object, so that it is compiled only once.
 pub(crate) trait Work: Send + Sync + 'static {
     /// Whether the work reads its requests as Rust values, so that large ones may be
     /// [deferred](Term::is_deferred).
-    const READS_TYPED_REQUESTS: bool = false;
+    fn reads_typed_requests(&self) -> bool {
+        false
+    }
 
     /// Runs a slot until it is released. Returns an error if its work failed or was killed. None of
     /// the work is running after this returns, and dropping the future cancels it.
-    fn run(
-        self: Arc<Self>,
-        slot: Slot,
-        spec: Arc<Spec>,
-    ) -> impl Future<Output = Result<(), Term>> + Send;
+    fn run(self: Arc<Self>, slot: Slot, spec: Arc<Spec>) -> BoxFuture<'static, Result<(), Term>>;
 
     /// Runs in the manager's process for as long as that lives.
-    fn background(&self) -> impl Future<Output = Infallible> + Send {
-        std::future::pending()
+    fn background(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(std::future::pending())
     }
 
     /// Whether this node must leave all slots to others. Called at each read of the tables.
@@ -65,9 +63,9 @@ pub(crate) trait Work: Send + Sync + 'static {
     fn stopped(&self) {}
 
     /// Called when this node starts or stops following the slot.
-    fn follow(&self, slot: u32, follows: bool) -> impl Future<Output = ()> + Send {
+    fn follow(&self, slot: u32, follows: bool) -> BoxFuture<'_, ()> {
         let _ = (slot, follows);
-        async {}
+        Box::pin(async {})
     }
 
     /// Called as soon as a release begins, even if the slot's work is blocking a thread. Must not
@@ -161,9 +159,9 @@ impl RunnerControl {
 
 /// Notifies the work of changes to the followed slots, until the sender is dropped. Calls for one
 /// slot are sequential.
-pub(crate) async fn follow<W: Work>(
+pub(crate) async fn follow(
     node: &Node,
-    work: Arc<W>,
+    work: Arc<dyn Work>,
     mut followed: watch::Receiver<BTreeSet<u32>>,
 ) {
     let mut notified = BTreeSet::new();

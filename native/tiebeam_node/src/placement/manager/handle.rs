@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_wire::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -18,6 +19,9 @@ use crate::placement::restart::{Child, Supervised};
 use crate::placement::runner::Work;
 use crate::placement::spec::Spec;
 use crate::util::deferred_log;
+use crate::util::sync::Mutex;
+
+type NewWork = Box<dyn Fn(&Spec) -> Arc<dyn Work> + Send>;
 
 impl Spec {
     /// Starts this node's manager. `work` is called again for each restart.
@@ -25,6 +29,10 @@ impl Spec {
         &self,
         work: impl Fn(&Self) -> W + Send + 'static,
     ) -> Result<TaskMember, LeadershipError> {
+        self.start_manager(Box::new(move |spec| Arc::new(work(spec))))
+    }
+
+    fn start_manager(&self, work: NewWork) -> Result<TaskMember, LeadershipError> {
         self.slot(self.slots)
             .check()
             .map_err(LeadershipError::Name)?;
@@ -33,32 +41,43 @@ impl Spec {
         }
         let spec = Arc::new(self.clone());
         let placeholder = Placeholder::new(Arc::clone(&spec));
-        let child = ManagerChild {
+        let channel = Arc::new(Mutex::new(Channel::closed()));
+        let child = Box::new(ManagerChild {
             crash_loops: CrashLoops::new(Arc::clone(&spec)),
             spec,
             work,
             placeholder,
-        };
-        Supervised::start(&self.cluster, self.label(), self.rejoins, child).map(TaskMember)
+            channel: Arc::clone(&channel),
+        });
+        let manager = Supervised::start(&self.cluster, self.label(), self.rejoins, child)?;
+        Ok(TaskMember { manager, channel })
     }
 }
 
-struct ManagerChild<F> {
+struct ManagerChild {
     spec: Arc<Spec>,
-    work: F,
+    work: NewWork,
     placeholder: Placeholder,
     crash_loops: Arc<CrashLoops>,
+    channel: Arc<Mutex<Channel>>,
 }
 
-#[derive(Clone)]
+/// Reaches the latest instance of a manager.
 struct Channel {
     commands: mpsc::UnboundedSender<Command>,
     is_moving: watch::Receiver<bool>,
 }
 
-impl<W: Work, F: Fn(&Spec) -> W + Send + 'static> Child for ManagerChild<F> {
-    type Channel = Channel;
+impl Channel {
+    fn closed() -> Self {
+        Self {
+            commands: mpsc::unbounded_channel().0,
+            is_moving: watch::channel(false).1,
+        }
+    }
+}
 
+impl Child for ManagerChild {
     fn spawn(&self) -> Result<Process, LeadershipError> {
         let (spec, node) = (&self.spec, self.spec.node());
         if !spec.is_singleton() || spec.is_eventual() {
@@ -70,7 +89,7 @@ impl<W: Work, F: Fn(&Spec) -> W + Send + 'static> Child for ManagerChild<F> {
         Ok(node.spawn_anonymous()?)
     }
 
-    fn run(&self, process: Process) -> Result<Channel, LeadershipError> {
+    fn run(&self, process: Process) -> Result<(), LeadershipError> {
         let work = (self.work)(&self.spec);
         let manager = Manager::new(
             Arc::clone(&self.spec),
@@ -88,18 +107,19 @@ impl<W: Work, F: Fn(&Spec) -> W + Send + 'static> Child for ManagerChild<F> {
             deferred_log::scope(Box::pin(placeholder.around(instance)))
         };
         self.spec.node().run(process, run);
-        Ok(Channel {
+        *self.channel.lock() = Channel {
             commands,
             is_moving,
-        })
+        };
+        Ok(())
     }
 
-    fn back_off(&self, delay: Duration) -> impl Future<Output = ()> + Send {
+    fn back_off(&self, delay: Duration) -> BoxFuture<'static, ()> {
         self.crash_loops.postpone(delay);
         let placeholder = self.placeholder.clone();
-        async move {
+        Box::pin(async move {
             let _ = tokio::join!(timeout(delay, placeholder.run()), sleep(delay));
-        }
+        })
     }
 }
 
@@ -115,29 +135,33 @@ impl<W: Work, F: Fn(&Spec) -> W + Send + 'static> Child for ManagerChild<F> {
 /// Operators see it as draining, and their requests apply once it rejoins. What they have set
 /// outlasts any failure: a drain, a cordon, the weight, labels and pins.
 #[derive(Clone)]
-pub struct TaskMember(Arc<Supervised<Channel>>);
+pub struct TaskMember {
+    manager: Arc<Supervised>,
+    channel: Arc<Mutex<Channel>>,
+}
 
 impl TaskMember {
     /// Returns the participant's pid, to which other nodes send requests. It changes when the
     /// participant [rejoins](Self#recovery).
     pub fn pid(&self) -> &Pid {
-        self.0.pid()
+        self.manager.pid()
     }
 
     /// Triggers a rebalance of this node's partitions or workers, without waiting for membership to
     /// settle.
     pub fn rebalance(&self) {
-        // A send error means that the manager has exited.
-        let _ = self
-            .0
-            .channel()
-            .commands
-            .send((AdminRequest::Rebalance, None));
+        self.send((AdminRequest::Rebalance, None));
+    }
+
+    /// Drops the command if the manager has exited.
+    fn send(&self, command: Command) {
+        let commands = self.channel.lock().commands.clone();
+        let _ = commands.send(command);
     }
 
     /// Returns whether this node's partitions or workers are moving or may need to. Does not block.
     pub fn is_rebalancing(&self) -> bool {
-        *self.0.channel().is_moving.borrow()
+        *self.channel.lock().is_moving.borrow()
     }
 
     /// Stops the participant gracefully and waits for it to exit. Its partitions are released to
@@ -149,12 +173,11 @@ impl TaskMember {
     /// # Cancel safety
     /// Once polled, the drain proceeds even if the future is dropped.
     pub async fn drain(&self) {
-        self.0.stop_restarting();
-        let (commands, (drained, is_drained)) = (self.0.channel().commands, oneshot::channel());
-        if commands.send((AdminRequest::Drain, Some(drained))).is_ok() {
-            let _ = is_drained.await;
-        }
-        self.0.exited().await;
+        self.manager.stop_restarting();
+        let (drained, is_drained) = oneshot::channel();
+        self.send((AdminRequest::Drain, Some(drained)));
+        let _ = is_drained.await;
+        self.manager.exited().await;
     }
 }
 

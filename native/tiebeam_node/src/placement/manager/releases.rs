@@ -9,10 +9,10 @@ use tokio::time::Instant;
 use super::Manager;
 use super::linger::linger;
 use crate::node::process::{Process, Signal};
-use crate::placement::runner::{ReleaseReason, RunnerControl, Work};
+use crate::placement::runner::{ReleaseReason, RunnerControl};
 use crate::placement::spec::SpecKind;
 
-impl<W: Work> Manager<W> {
+impl Manager {
     fn stop_began(&mut self) -> Instant {
         *self.stop_began.get_or_insert_with(Instant::now)
     }

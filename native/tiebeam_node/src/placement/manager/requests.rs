@@ -9,9 +9,8 @@ use crate::placement::eventual;
 use crate::placement::queue::Cast;
 use crate::placement::request::{self, SlotRequest, not_owner, tagged_error};
 use crate::placement::ring::serve_discard;
-use crate::placement::runner::Work;
 
-impl<W: Work> Manager<W> {
+impl Manager {
     /// Handles the mailbox's current contents, so that a release does not overtake earlier casts.
     pub(super) async fn receive_queued(&mut self, process: &mut Process, own: &Pid) {
         for _ in 0..process.entry().mailbox.len() {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tiebeam_core::placement::casts;
 use tiebeam_core::placement::reconciler::Sharing;
 use tiebeam_core::placement::release::{Action, Event};
@@ -15,6 +16,7 @@ use super::{ClusterPool, Route};
 use crate::cluster::raft::Token;
 use crate::node::gen_server::{GenServer, Startup, run_lifecycle};
 use crate::node::loss::{Cause, Loss};
+use crate::node::process::Process;
 use crate::placement::callbacks::{self, Callbacks};
 use crate::placement::gate::{self, Draining, Gate, Gated, Identity, ServerProcess};
 use crate::placement::lease::Lease;
@@ -27,12 +29,28 @@ use crate::util::log::warn;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::time::{core_duration, std_duration};
 
+/// Creates a worker's server. It hides the server's type, so that all pools share their code.
+pub(crate) trait Factory: Send + Sync {
+    fn create(&self, token: Option<Token>, gate: Arc<Gate>, has_replicas: bool) -> Body;
+}
+
+/// Runs a server in its process.
+type Body = Box<dyn FnOnce(Process, Startup) -> BoxFuture<'static, Result<(), Term>> + Send>;
+
+impl<S: GenServer, F: Fn(Option<Token>) -> S + Send + Sync> Factory for F {
+    fn create(&self, token: Option<Token>, gate: Arc<Gate>, has_replicas: bool) -> Body {
+        let mut server = Gated::new(self(token), gate);
+        server.has_replicas = has_replicas;
+        Box::new(|process, startup| Box::pin(run_lifecycle(server, process, startup)))
+    }
+}
+
 /// The `Work` implementation for pools: the local workers, by slot.
-pub(crate) struct Workers<F> {
+pub(crate) struct Workers {
     spec: Spec,
     /// The process group in which callers find the workers.
     group: Name,
-    worker: Arc<F>,
+    worker: Arc<dyn Factory>,
     running: Mutex<HashMap<u32, Arc<Worker>>>,
 }
 
@@ -62,8 +80,8 @@ impl Worker {
     }
 }
 
-impl<F> Workers<F> {
-    pub(crate) fn new(spec: &Spec, group: Name, worker: Arc<F>) -> Self {
+impl Workers {
+    pub(crate) fn new(spec: &Spec, group: Name, worker: Arc<dyn Factory>) -> Self {
         Self {
             spec: spec.clone(),
             group,
@@ -74,7 +92,7 @@ impl<F> Workers<F> {
 
     /// Accounts for the casts that a worker leaves. Those of a pool's worker that was killed for its
     /// lease go to the next one.
-    fn pass_on(&self, lease: Arc<Lease>, gate: Arc<Gate>) -> impl FnOnce(Vec<Term>) + use<F> {
+    fn pass_on(&self, lease: Arc<Lease>, gate: Arc<Gate>) -> impl FnOnce(Vec<Term>) + use<> {
         let spec = self.spec.clone();
         move |mut casts| {
             let cause = match lease.current() {
@@ -97,21 +115,13 @@ impl<F> Workers<F> {
     }
 }
 
-impl<S, F> Work for Workers<F>
-where
-    S: GenServer,
-    F: Fn(Option<Token>) -> S + Send + Sync + 'static,
-{
-    async fn run(self: Arc<Self>, slot: Slot, spec: Arc<Spec>) -> Result<(), Term> {
-        callbacks::run(&self, slot, &spec).await
+impl Work for Workers {
+    fn run(self: Arc<Self>, slot: Slot, spec: Arc<Spec>) -> BoxFuture<'static, Result<(), Term>> {
+        Box::pin(async move { callbacks::run(&self, slot, &spec).await })
     }
 }
 
-impl<S, F> Callbacks for Workers<F>
-where
-    S: GenServer,
-    F: Fn(Option<Token>) -> S + Send + Sync + 'static,
-{
+impl Callbacks for Workers {
     async fn on_acquire(&self, slot: u32, lease: &Arc<Lease>) -> Result<(), Term> {
         let token = lease.token();
         let (node, local) = (self.spec.node(), self.spec.sharing == Sharing::Local);
@@ -126,12 +136,12 @@ where
         let mut process = node.spawn_anonymous().map_err(|error| reason(&error))?;
         let gate = Arc::default();
         process.on_unhandled_casts(self.pass_on(Arc::clone(lease), Arc::clone(&gate)));
-        let mut server = Gated::new((self.worker)((!local).then_some(token)), Arc::clone(&gate));
-        server.has_replicas = !self.spec.is_singleton();
+        let has_replicas = !self.spec.is_singleton();
+        let body = (self.worker).create((!local).then_some(token), Arc::clone(&gate), has_replicas);
         let (startup, started) = Startup::new(None, None);
         let (work, id) = (self.group.clone(), None);
         let server = ServerProcess::run(process, lease, |process| {
-            Identity { work, id }.scope(run_lifecycle(server, process, startup))
+            Identity { work, id }.scope(body(process, startup))
         });
         // From here on the worker is killed if this future is dropped.
         let worker = Arc::new(Worker { server, gate });

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 
+use super::Partitions;
 use super::reentry::Running;
 use super::schedule::{Job, Lane, Schedule, Turn};
-use super::{Partitions, RingHandler};
 use crate::node::runtime::Jobs;
 use crate::placement::lease::Lease;
 use crate::placement::queue::{self, Queued};
@@ -64,11 +64,7 @@ impl Partition {
     }
 
     /// Returns the lane and the number of the request, once it has finished.
-    async fn handle<H: RingHandler>(
-        self: &Arc<Self>,
-        ring: &Partitions<H>,
-        turn: Turn,
-    ) -> (Lane, u64) {
+    async fn handle(self: &Arc<Self>, ring: &Partitions, turn: Turn) -> (Lane, u64) {
         let (running, number) = (Running::new(self, &turn), turn.request.number);
         // Until its first poll, the request is still queued.
         let handler = pin!(running.scope(async {
@@ -86,7 +82,7 @@ impl Partition {
         (turn.lane, number)
     }
 
-    async fn run_worker<H: RingHandler>(self: Arc<Self>, ring: &Partitions<H>, lane: Option<Lane>) {
+    async fn run_worker(self: Arc<Self>, ring: &Partitions, lane: Option<Lane>) {
         let permit = match lane {
             Some(_) => None,
             None => self.permits.acquire().await.ok(),
@@ -107,17 +103,17 @@ impl Partition {
 }
 
 /// Moves requests from a partition's queue to its schedule, and spawns their jobs.
-pub(super) struct Dispatcher<H> {
-    ring: Arc<Partitions<H>>,
+pub(super) struct Dispatcher {
+    ring: Arc<Partitions>,
     pub(super) partition: Arc<Partition>,
     pub(super) requests: queue::Receiver,
     jobs: Jobs<()>,
     is_holding: bool,
 }
 
-impl<H: RingHandler> Dispatcher<H> {
+impl Dispatcher {
     pub(super) fn new(
-        ring: Arc<Partitions<H>>,
+        ring: Arc<Partitions>,
         spec: &Spec,
         number: u32,
         lease: Arc<Lease>,

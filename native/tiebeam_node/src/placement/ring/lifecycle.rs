@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::fields::dropped_field;
 use super::store::{Store, Stored};
-use super::{Partitions, RingHandler, reentry};
+use super::{Partitions, reentry};
 use crate::node::loss::{Cause, Loss};
 use crate::placement::lease::Lease;
 use crate::placement::runner::ReleaseReason;
@@ -37,8 +37,8 @@ pub(super) enum StartError {
     Unreadable(Term),
 }
 
-pub(super) struct Lifecycle<H> {
-    pub(super) ring: Arc<Partitions<H>>,
+pub(super) struct Lifecycle {
+    pub(super) ring: Arc<Partitions>,
     pub(super) spec: Arc<Spec>,
     pub(super) number: u32,
     pub(super) lease: Arc<Lease>,
@@ -46,9 +46,9 @@ pub(super) struct Lifecycle<H> {
     phase: Mutex<Phase>,
 }
 
-impl<H: RingHandler> Lifecycle<H> {
+impl Lifecycle {
     pub(super) fn new(
-        ring: Arc<Partitions<H>>,
+        ring: Arc<Partitions>,
         spec: Arc<Spec>,
         number: u32,
         lease: Arc<Lease>,
@@ -119,7 +119,7 @@ impl<H: RingHandler> Lifecycle<H> {
         let (handler, number) = (&self.ring.handler, self.number);
         let on_own = pin!(async {
             *self.phase.lock() = Phase::Starting;
-            Box::pin(handler.on_own(number, self.lease.token())).await
+            handler.on_own(number, self.lease.token()).await
         });
         let owned = self.ring.reset(number, self.lease.run(on_own)).await;
         owned
@@ -127,7 +127,7 @@ impl<H: RingHandler> Lifecycle<H> {
             .inspect_err(|_| *self.phase.lock() = Phase::Idle)?;
         if let Some(state) = state {
             let original = is_checked.then(|| state.clone());
-            let restore = pin!(async { Box::pin(handler.restore(number, state)).await });
+            let restore = pin!(async { handler.restore(number, state).await });
             let mut restored = self
                 .ring
                 .reset(number, self.lease.run(restore))
@@ -161,7 +161,7 @@ impl<H: RingHandler> Lifecycle<H> {
     }
 
     pub(super) async fn take_state(&self) -> Result<Arc<Term>, String> {
-        let state = async { Box::pin(self.ring.handler.state(self.number)).await };
+        let state = async { self.ring.handler.state(self.number).await };
         let state = reentry::transition_scope(&self.spec.name, self.number, state);
         match caught(state).await {
             Ok(state) => Ok(Arc::new(state)),
@@ -184,8 +184,7 @@ impl<H: RingHandler> Lifecycle<H> {
     pub(super) async fn release(&self, reason: ReleaseReason) {
         let phase = std::mem::replace(&mut *self.phase.lock(), Phase::Idle);
         if phase != Phase::Idle {
-            let on_release =
-                async { Box::pin(self.ring.handler.on_release(self.number, reason)).await };
+            let on_release = async { self.ring.handler.on_release(self.number, reason).await };
             // A panic has been logged.
             let _ = self.ring.reset(self.number, on_release).await;
         }
