@@ -568,6 +568,8 @@ impl fmt::Display for ClusterChildError {
                 )
             }
             Self::Argument(error) => error.fmt(f),
+            // Without the hint about a ring's handlers.
+            Self::Ring(RingError::Call(error)) => error.fmt(f),
             Self::Ring(error) => error.fmt(f),
             Self::Unavailable => f.write_str(
                 "timed out waiting for the child, so the request was not delivered; check that a \

@@ -25,8 +25,8 @@
 // 1. `ring/attempts` sends it within a `call_span`, and retries while the partition moves.
 //    `failover` ends it if the owner freezes and is replaced.
 // 2. It reaches `ring/schedule` like a cast, and waits there for the earlier requests of its key.
-// 3. If one of those calls a ring itself, `ring/reentry` lets it overtake, so that none deadlocks.
-// 4. `ring/dispatch` spawns a job for it. `ring` runs the handler, and replies through the `request`.
+//    `ring/reentry` exempts a handler's call to its own key.
+// 3. `ring/dispatch` spawns a job for it. `ring` runs the handler, and replies via the `request`.
 //
 // Calls to workers, singletons and supervised children pass through a `gate` instead. `eventual`
 // holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that

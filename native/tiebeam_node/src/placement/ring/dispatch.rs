@@ -43,7 +43,7 @@ pub(super) struct Partition {
 
 impl Partition {
     /// Accesses the schedule from a job, and wakes the runner if that leaves it work.
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Schedule) -> T) -> T {
+    fn update<T>(&self, change: impl FnOnce(&mut Schedule) -> T) -> T {
         let mut schedule = self.schedule.lock();
         let result = change(&mut schedule);
         if schedule.needs_runner() {

@@ -1,34 +1,19 @@
-//! Breaks deadlocks between handlers that call rings.
+//! Marks the calls that a ring's handlers make.
 //!
-//! A call waits for the earlier requests of its lane, so two handlers that call each other's keys
-//! wait for each other. The cycle can span rings and nodes, so it is detected by a timeout, after
-//! which calls overtake the blocked handler, one at a time. Casts still wait: no handler waits for a
-//! cast except through a call.
-//!
-//! Only a call that holds up a lane can be part of a cycle. Such calls are *marked*, and no others
-//! overtake. A spawned task or another server does not pass the mark on, so a cycle through one lasts
-//! until a call times out.
+//! A call to the handler's own lane starts immediately, because it would wait for its caller. Any
+//! other call takes its turn. If it holds up a lane, it is *marked*: a release still admits it, and
+//! a call to a whole partition does not wait for casts, one of which may be its caller. A spawned
+//! task or another server passes no mark on.
 
-use std::convert::Infallible;
-use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tiebeam_core::placement::partition;
-use tokio::time::sleep;
 
 use super::dispatch::Partition;
 use super::schedule::{Lane, Turn};
 use crate::placement::request::{CAST_WAITS, OWN_LANE};
 use crate::placement::spec::Spec;
 use crate::term::name::Name;
-
-/// How long a handler's call to a ring may hold up the marked calls for the handler's key: longer
-/// than a slow handler or a move usually takes, and well within a caller's default timeout.
-const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The same if the handler calls another key of its own ring, where cycles are common.
-const OWN_RING_TIMEOUT: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
     static REQUEST: Running;
@@ -37,12 +22,9 @@ tokio::task_local! {
 }
 
 /// A request whose handler is running.
-#[derive(Clone)]
 pub(super) struct Running {
     partition: Arc<Partition>,
     lane: Lane,
-    number: u64,
-    is_call: bool,
     /// Whether a lane waits for it: its own, or that of its caller.
     holds_lane: bool,
 }
@@ -53,8 +35,6 @@ impl Running {
         Self {
             partition: Arc::clone(partition),
             lane: turn.lane.clone(),
-            number: turn.request.number,
-            is_call: turn.request.is_call(),
             holds_lane: !is_single || turn.request.request.is_marked(),
         }
     }
@@ -71,29 +51,6 @@ impl Running {
                 Lane::Partition => partition(key.bytes(), ring.slots) == self.partition.number,
                 Lane::Single(_) => false,
             }
-    }
-
-    /// How long the request may wait for this ring before it counts as blocked, if ever.
-    fn deadlock_timeout(&self, ring: &Spec) -> Option<Duration> {
-        match (&self.lane, self.partition.ring == ring.name) {
-            (Lane::Single(_), _) => None,
-            (Lane::Partition, false) if !self.is_call => None,
-            (Lane::Partition, true) => Some(Duration::ZERO),
-            // Two busy keys that call each other would otherwise wait again for every request.
-            (lane, _) if self.partition.update(|it| it.is_overtaken(lane)) => Some(Duration::ZERO),
-            (_, true) => Some(OWN_RING_TIMEOUT),
-            (_, false) => Some(DEADLOCK_TIMEOUT),
-        }
-    }
-}
-
-/// Keeps a request blocked until this is dropped.
-struct Blocked(Running);
-
-impl Drop for Blocked {
-    fn drop(&mut self) {
-        let Running { lane, number, .. } = &self.0;
-        self.0.partition.update(|it| it.unblock(lane, *number));
     }
 }
 
@@ -119,23 +76,4 @@ pub(super) fn mark(ring: &Spec, key: &Name) -> Option<&'static str> {
         false => request.holds_lane.then_some(CAST_WAITS),
     };
     REQUEST.try_with(mark).unwrap_or_default()
-}
-
-/// Must be polled for as long as a call to this key of this ring is pending.
-pub(super) async fn break_deadlock(ring: &Spec, key: &Name) -> Infallible {
-    let Ok(request) = REQUEST.try_with(Running::clone) else {
-        return pending().await;
-    };
-    let Some(timeout) = request.deadlock_timeout(ring) else {
-        return pending().await;
-    };
-    if request.is_own_lane(ring, key) {
-        // Other callers must not slip in before this call, which overtakes anyway.
-        sleep(OWN_RING_TIMEOUT).await;
-    } else if !timeout.is_zero() {
-        sleep(timeout).await;
-    }
-    (request.partition).update(|it| it.block(&request.lane, request.number));
-    let _blocked = Blocked(request);
-    pending().await
 }

@@ -8,9 +8,8 @@
 //! A call to the partition itself follows the earlier casts of all lanes, unless it is marked: its
 //! caller may be one of them.
 //!
-//! [`reentry`](super::reentry) makes two exceptions to this order. A handler's call to its own lane
-//! starts immediately, and a marked call starts once all running requests of its lane are
-//! [blocked](Schedule::block). `schedule/simulation.rs` checks these rules against a model.
+//! A handler's call to [its own lane](super::reentry) starts immediately. `schedule/simulation.rs`
+//! checks these rules against a model.
 
 mod barriers;
 #[cfg(test)]
@@ -25,12 +24,11 @@ use tiebeam_wire::Term;
 use self::barriers::Barriers;
 use super::partition_key::is_placeholder;
 use crate::placement::queue::Queued;
-use crate::placement::request::{CAST_WAITS, OWN_LANE};
+use crate::placement::request::OWN_LANE;
 use crate::placement::runner::MAX_CALLS;
 
 /// Maximum number of calls that wait for their lane. A lane gets [`MAX_CALLS`] of these, so that
-/// the callers of one busy key cannot crowd out the others. Further callers retry. Marked calls,
-/// which may end a deadlock, have as much room again.
+/// the callers of one busy key cannot crowd out the others. Further callers retry.
 const MAX_WAITING_CALLS: usize = 16 * MAX_CALLS;
 
 /// Maximum number of workers up to which a lane that a call waits for gets one without a permit.
@@ -80,16 +78,12 @@ pub(super) enum Job {
 /// The unfinished requests of a lane.
 #[derive(Default)]
 struct Requests {
-    /// The waiting casts and unmarked calls, and the number of those calls.
+    /// The waiting casts and calls, and the number of those calls.
     waiting: VecDeque<Queued>,
-    unmarked_calls: usize,
-    marked_calls: VecDeque<Queued>,
+    calls: usize,
     running: usize,
-    /// The numbers of the blocked requests, once for each call that blocks them.
-    blocked: Vec<u64>,
     /// The lane's position in [`Schedule::ready`], until a worker takes it.
     position: Option<u64>,
-    is_overtaken: bool,
     has_backlog: bool,
 }
 
@@ -103,29 +97,17 @@ impl Requests {
     }
 
     fn has_callers(&self) -> bool {
-        self.unmarked_calls > 0 || !self.marked_calls.is_empty()
+        self.calls > 0
     }
 
     /// Takes a call that may start now.
     fn pop_call(&mut self) -> Option<Queued> {
-        if self.running > 0 {
-            let is_first = |(at, number): &(usize, &u64)| !self.blocked[..*at].contains(number);
-            let blocked = self.blocked.iter().enumerate().filter(is_first).count();
-            let call = pop_if(&mut self.marked_calls, |_| blocked >= self.running);
-            self.is_overtaken |= call.is_some();
-            return call;
+        if self.running > 0 || !self.waiting.front()?.is_call() {
+            return None;
         }
-        let first = self.waiting.front().map_or(u64::MAX, |it| it.number);
-        pop_if(&mut self.marked_calls, |call| call.number < first).or_else(|| {
-            let call = pop_if(&mut self.waiting, Queued::is_call)?;
-            self.unmarked_calls -= 1;
-            Some(call)
-        })
+        self.calls -= 1;
+        self.waiting.pop_front()
     }
-}
-
-fn pop_if(queue: &mut VecDeque<Queued>, is_due: impl Fn(&Queued) -> bool) -> Option<Queued> {
-    is_due(queue.front()?).then(|| queue.pop_front())?
 }
 
 #[derive(Default)]
@@ -229,8 +211,7 @@ impl Schedule {
         is_placeholder(&call.request.key)
             && !self.ordering.has_concurrent_casts
             && !self.ordering.is_by_partition
-            && !call.request.has_mark(CAST_WAITS)
-            && !call.request.has_mark(OWN_LANE)
+            && !call.request.is_marked()
     }
 
     fn add_to_lane(&mut self, mut request: Queued) {
@@ -255,25 +236,14 @@ impl Schedule {
         if requests.running > 0 && request.request.has_mark(OWN_LANE) {
             return self.start_call(lane, request);
         }
-        let is_marked = request.request.has_mark(CAST_WAITS);
-        let (calls, max_waiting) = match is_marked {
-            true => (requests.marked_calls.len(), 2 * MAX_WAITING_CALLS),
-            false => (requests.unmarked_calls, MAX_WAITING_CALLS),
-        };
-        if calls >= MAX_CALLS || self.waiting_calls >= max_waiting {
+        if requests.calls >= MAX_CALLS || self.waiting_calls >= MAX_WAITING_CALLS {
             return;
         }
         request.leave_queue();
         self.waiting_calls += 1;
-        if is_marked {
-            requests.marked_calls.push_back(request);
-        } else {
-            requests.waiting.push_back(request);
-            requests.unmarked_calls += 1;
-        }
-        if requests.running > 0 {
-            self.advance(&lane);
-        } else if self.workers + self.reserved.len() < MAX_WORKERS
+        requests.waiting.push_back(request);
+        requests.calls += 1;
+        if self.workers + self.reserved.len() < MAX_WORKERS
             && let Some(position) = requests.position.take()
         {
             self.reserved.extend(self.ready.remove(&position));
@@ -361,7 +331,6 @@ impl Schedule {
             return false;
         };
         requests.running -= 1;
-        requests.blocked.retain(|blocked| *blocked != number);
         if requests.has_callers() {
             return self.advance(lane);
         }
@@ -414,12 +383,11 @@ impl Schedule {
 
     /// Drops the requests that wait for their turn.
     pub(super) fn cut_off(&mut self) {
-        let casts = |it: &Requests| it.waiting.len() - it.unmarked_calls;
+        let casts = |it: &Requests| it.waiting.len() - it.calls;
         self.barriers.cut_off(self.lanes.values().map(casts).sum());
         self.lanes.retain(|_, requests| {
             requests.waiting.clear();
-            requests.marked_calls.clear();
-            requests.unmarked_calls = 0;
+            requests.calls = 0;
             requests.running > 0
         });
         self.ready.clear();
@@ -445,27 +413,5 @@ impl Schedule {
         requests.running = 1;
         self.open.start(request.number);
         Some(Turn { lane, request })
-    }
-
-    /// Records that a running request waits for a ring, and may be deadlocked.
-    pub(super) fn block(&mut self, lane: &Lane, number: u64) {
-        if let Some(requests) = self.lanes.get_mut(lane).filter(|it| it.running > 0) {
-            requests.blocked.push(number);
-            self.advance(lane);
-        }
-    }
-
-    /// Reverts one [`block`](Self::block).
-    pub(super) fn unblock(&mut self, lane: &Lane, number: u64) {
-        if let Some(requests) = self.lanes.get_mut(lane)
-            && let Some(at) = requests.blocked.iter().position(|it| *it == number)
-        {
-            requests.blocked.swap_remove(at);
-        }
-    }
-
-    /// Whether a call has overtaken a blocked request since the lane was last idle.
-    pub(super) fn is_overtaken(&self, lane: &Lane) -> bool {
-        self.lanes.get(lane).is_some_and(|it| it.is_overtaken)
     }
 }

@@ -12,7 +12,7 @@ use crate::epmd::EpmdMode;
 use crate::node::Node;
 use crate::node::process::{Process, reply_to_of};
 use crate::placement::queue::{self, DroppedCasts};
-use crate::placement::request::{Caller, SlotRequest};
+use crate::placement::request::{CAST_WAITS, Caller, SlotRequest};
 use crate::setup::{Config, Cookie, Limits};
 
 const KEYS: u64 = 4;
@@ -80,8 +80,8 @@ fn id_of(queued: Queued) -> u64 {
 #[derive(Default)]
 struct Model {
     waiting: Vec<(u64, Kind)>,
-    /// The requests that hold the lane, and whether each is blocked.
-    running: BTreeMap<u64, bool>,
+    /// The requests that hold the lane.
+    running: BTreeSet<u64>,
 }
 
 /// A request that has started.
@@ -103,7 +103,6 @@ struct World {
     /// Workers that have been spawned, and have not run yet.
     new_workers: Vec<Option<Lane>>,
     running: Vec<Running>,
-    overtakes: usize,
 }
 
 impl World {
@@ -122,7 +121,6 @@ impl World {
             due: BTreeSet::new(),
             new_workers: Vec::new(),
             running: Vec::new(),
-            overtakes: 0,
         }
     }
 
@@ -142,7 +140,7 @@ impl World {
         if kind == Kind::OwnLane && !lane.running.is_empty() {
             self.due.insert(id);
             let holds = !self.ordering.has_concurrent_calls;
-            lane.running.extend(holds.then_some((id, false)));
+            lane.running.extend(holds.then_some(id));
         } else {
             lane.waiting.push((id, kind));
         }
@@ -151,24 +149,17 @@ impl World {
         self.run_runner();
     }
 
-    /// Makes calls due if their earlier requests have finished, or if they may overtake.
+    /// Makes calls due if their earlier requests have finished.
     fn release_calls(&mut self) {
         for lane in self.lanes.values_mut() {
-            loop {
-                let is_free = lane.running.is_empty();
-                let is_blocked = !is_free && lane.running.values().all(|it| *it);
-                let is_due = |(at, (_, kind)): (usize, &(u64, Kind))| {
-                    (is_free && at == 0 && *kind != Kind::Cast)
-                        || (is_blocked && *kind == Kind::Marked)
-                };
-                let Some(at) = lane.waiting.iter().enumerate().position(is_due) else {
-                    break;
-                };
-                let (id, _) = lane.waiting.remove(at);
+            while lane.running.is_empty()
+                && let Some(&(id, kind)) = lane.waiting.first()
+                && kind != Kind::Cast
+            {
+                lane.waiting.remove(0);
                 self.due.insert(id);
-                self.overtakes += usize::from(is_blocked);
                 let holds = !self.ordering.has_concurrent_calls;
-                lane.running.extend(holds.then_some((id, false)));
+                lane.running.extend(holds.then_some(id));
             }
         }
     }
@@ -202,7 +193,7 @@ impl World {
             let model = model.expect("a cast overtook a request");
             assert!(model.running.is_empty(), "a cast started early");
             model.waiting.remove(0);
-            model.running.insert(id, false);
+            model.running.insert(id);
         }
         self.running.push(Running {
             id,
@@ -237,22 +228,6 @@ impl World {
         self.start(cast);
     }
 
-    fn toggle_blocked(&mut self) {
-        let Some(index) = self.pick(self.running.len()) else {
-            return;
-        };
-        let request = &self.running[index];
-        let mut lanes = self.lanes.values_mut();
-        if let Some(is_blocked) = lanes.find_map(|it| it.running.get_mut(&request.id)) {
-            *is_blocked = !*is_blocked;
-            match is_blocked {
-                true => self.schedule.block(&request.lane, request.number),
-                false => self.schedule.unblock(&request.lane, request.number),
-            }
-        }
-        self.release_calls();
-    }
-
     fn cut_off(&mut self) {
         self.schedule.cut_off();
         self.lanes.values_mut().for_each(|it| it.waiting.clear());
@@ -275,7 +250,7 @@ impl World {
 
     async fn run(&mut self, source: &mut Source) {
         // Some runs build up a backlog, and in others the keys are mostly idle.
-        let events = 12 + self.random.below(6);
+        let events = 10 + self.random.below(6);
         for id in 0..200 {
             match self.random.below(events) {
                 0 | 1 => self.add(source, id, Kind::Cast).await,
@@ -283,9 +258,8 @@ impl World {
                 3 => self.add(source, id, Kind::Marked).await,
                 4 => self.wake_runner(),
                 5 => self.start_worker(),
-                6 | 7 => self.toggle_blocked(),
-                8 => self.check_progress(),
-                9 => match self.random.below(8) {
+                6 => self.check_progress(),
+                7 => match self.random.below(8) {
                     0 => self.cut_off(),
                     1 | 2 => self.add(source, id, Kind::OwnLane).await,
                     _ => self.schedule.mark(),
@@ -326,31 +300,25 @@ async fn schedule_follows_the_model() {
         None if std::env::var_os("TIEBEAM_FULL").is_some() => 1..=20_000,
         None => 1..=500,
     };
-    let (mut source, mut overtakes) = (Source::start().await, 0);
+    let mut source = Source::start().await;
     for seed in seeds {
         let (_replay, mut world) = (Replay(seed), World::new(seed));
         world.run(&mut source).await;
-        overtakes += world.overtakes;
     }
-    assert!(replayed.is_some() || overtakes > 500);
     source.node.stop().await;
 }
 
 #[tokio::test]
-async fn other_calls_do_not_crowd_out_a_marked_one() {
+async fn waiting_calls_are_limited() {
     let (mut source, mut schedule) = (Source::start().await, Schedule::default());
-    for key in 0..(MAX_WAITING_CALLS / MAX_CALLS) as u64 {
+    for key in 0..=(MAX_WAITING_CALLS / MAX_CALLS) as u64 {
         schedule.add(source.request(key, 0, Kind::Cast).await);
         for _ in 0..=MAX_CALLS {
             schedule.add(source.request(key, 0, Kind::Call).await);
         }
+        let expected = MAX_WAITING_CALLS.min((key as usize + 1) * MAX_CALLS);
+        assert_eq!(schedule.waiting_calls, expected);
     }
-    assert_eq!(schedule.waiting_calls, MAX_WAITING_CALLS);
-    schedule.add(source.request(0_u64, 7, Kind::Marked).await);
-    let cast = schedule.first_cast(Some(Lane::Key(0_u64.into()))).unwrap();
-    schedule.block(&cast.lane, cast.request.number);
-    let started = schedule.startable.drain(..).map(|it| id_of(it.request));
-    assert_eq!(started.collect::<Vec<_>>(), [7]);
     source.node.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! Which calls overtake a handler that waits for a ring.
+//! Only a handler's call to its own key overtakes it.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
@@ -90,9 +90,9 @@ async fn caller_reads_its_casts_although_they_call_their_ring() {
         let ring = cluster.ring(name, 1).order_by_partition(by_partition);
         Chain::start(ring.clone(), ring.clone()).await;
         let chains: [&[Hop]; 3] = [
-            &[Hop::To(0)],
+            &[Hop::To(0), Hop::To(0)],
             &[Hop::To(1)],
-            &[Hop::To(1), Hop::To(2), Hop::To(0)],
+            &[Hop::To(1), Hop::To(2), Hop::To(2)],
         ];
         for (round, hops) in (1..).zip(chains) {
             cast(&ring, hops, 50);
@@ -103,36 +103,51 @@ async fn caller_reads_its_casts_although_they_call_their_ring() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn extended_call_waits_for_a_cast_that_waits_for_a_slow_ring() {
+async fn extended_no_call_overtakes_a_handler_that_waits_for_a_ring() {
     let (node, cluster) = single_node().await;
-    let [ring, slow] = ["waiting", "sluggish"].map(|name| cluster.ring(name, 1));
-    let callee = Chain::start(slow.clone(), slow.clone()).await;
-    Chain::start(ring.clone(), slow).await;
-    cast(&ring, &[Hop::To(1), Hop::Block], 1);
-    // Longer than it takes to break a deadlock.
-    let early = ring.call::<_, usize>(0, &[] as &[Hop], Duration::from_secs(3));
-    assert!(early.await.is_err());
-    callee.barrier.close();
-    assert_eq!(read(&ring).await, 1);
+    let [own, first, second] = ["own", "first", "second"].map(|name| cluster.ring(name, 1));
+    let alone = Chain::start(own.clone(), own.clone()).await;
+    Chain::start(first.clone(), second.clone()).await;
+    let other = Chain::start(second.clone(), first.clone()).await;
+    let check = async |ring: &Ring, callee: &Ring, chain: &Chain| {
+        cast(ring, &[Hop::To(1), Hop::Meet, Hop::Block], 1);
+        chain.meeting.wait().await;
+        let relay = || async {
+            let hops: &[Hop] = &[Hop::To(0)];
+            callee.call::<_, usize>(2, hops, DEADLINE).await.unwrap()
+        };
+        let mut relayed = std::pin::pin!(relay());
+        let early = tokio::time::timeout(Duration::from_secs(3), &mut relayed);
+        assert!(early.await.is_err());
+        chain.barrier.close();
+        assert_eq!(relayed.await, 1);
+    };
+    tokio::join!(check(&own, &own, &alone), check(&first, &second, &other));
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_that_call_back_do_not_deadlock() {
+async fn cycle_times_out_unless_its_first_request_is_concurrent() {
     let (node, cluster) = single_node().await;
+    let cycle: &[Hop] = &[Hop::To(1), Hop::To(0)];
     for (name, by_partition) in [("keys", false), ("partitions", true)] {
         let ring = cluster.ring(name, 2).order_by_partition(by_partition);
         Chain::start(ring.clone(), ring.clone()).await;
         let other = (1..).find(|key: &u32| ring.partition_for(*key) != ring.partition_for(0));
-        let other = other.unwrap();
-        let call = async |key: u32, hops: &[Hop]| {
-            let reply = ring.call::<_, Option<usize>>(key, hops, DEADLINE).await;
-            assert_eq!(reply.unwrap(), Some(0), "{name}");
-        };
-        call(0, &[Hop::To(0), Hop::To(0), Hop::To(other), Hop::To(0)]).await;
-        let [there, back] = [other, 0].map(|key| [Hop::Meet, Hop::To(key), Hop::To(0)]);
-        tokio::join!(call(0, &there), call(other, &back));
+        let hops = [Hop::To(other.unwrap()), Hop::To(0)];
+        let reply = ring.call::<_, usize>(0, &hops[..], Duration::from_millis(500));
+        let error = reply.await.unwrap_err().to_string();
+        assert!(error.contains("Ring::concurrent_calls"), "{error}");
     }
+
+    let ring = cluster.ring("calls", 2).concurrent_calls(true);
+    Chain::start(ring.clone(), ring.clone()).await;
+    assert_eq!(ring.call::<_, usize>(0, cycle, DEADLINE).await.unwrap(), 0);
+
+    let ring = cluster.ring("casts", 2).concurrent_casts(true);
+    let chain = Chain::start(ring.clone(), ring.clone()).await;
+    cast(&ring, cycle, 10);
+    until("the casts", || chain.finished.load(SeqCst) == 10).await;
     node.stop().await;
 }
 
@@ -141,7 +156,7 @@ async fn last_owner_finishes_casts_that_call_their_partition() {
     let (node, cluster) = single_node().await;
     let ring = cluster.ring("finishing", 1);
     let chain = Chain::start(ring.clone(), ring.clone()).await;
-    cast(&ring, &[Hop::Meet, Hop::To(1), Hop::To(0)], 1);
+    cast(&ring, &[Hop::Meet, Hop::To(0), Hop::To(1)], 1);
     cast(&ring, &[Hop::To(2)], 100);
     let release = async {
         until("the drain", || {
