@@ -86,6 +86,32 @@ defmodule Tiebeam.Ring.ClusterTest do
     assert Enum.any?(lines, &match?({_, :release, _, _, "shutdown", _}, &1))
   end
 
+  @tag :extended
+  test "the casts of a lost partition reach no other owner", %{nodes: [one, two, three]} do
+    file = Support.Scratch.file()
+    spec = {Ring, cluster: @cluster, name: "r", partitions: 1, handler: {RingRecorder, file}}
+    {:ok, former} = Beam.start_child(one, spec)
+    assert ring(one, :call, [:key, :get, 30_000]) == {:ok, nil}
+    Support.Netsplit.cut([one], [two, three])
+    eventually(fn -> Beam.on(one, :sys, :get_state, [former]).slots == %{} end)
+    send = &Beam.on(one, GenServer, :cast, [former, &1])
+
+    await_lost =
+      &eventually(fn -> Beam.on(one, Tiebeam.Loss, :total, [@cluster, :casts]) == &1 end)
+
+    # A new owner's request is delayed too.
+    send.({:ring_cast, 0, :key, :old})
+    send.({:ring_fetch, 0, former})
+    await_lost.(1)
+
+    send.({:ring_cast, 0, :key, :old})
+    {:ok, _next} = Beam.start_child(two, spec)
+    assert {:ok, _put} = ring(two, :call, [:key, {:put, :new}, 50_000])
+    Support.Netsplit.heal([one], [two, three])
+    await_lost.(2)
+    refute ring(two, :call, [:key, :get, 30_000]) == {:ok, :old}
+  end
+
   @tag :full
   test "an isolated node releases partitions before their reassignment",
        %{

@@ -13,6 +13,10 @@
 //! It asks as soon as it has the claim, even if it gives that back at once: senders may have seen
 //! the grant, and their casts must queue behind the older ones.
 //!
+//! A participant that has *lost* a slot with its lease passes none of its casts on: they may have
+//! been in transit for seconds, and would follow newer ones. It handles them if it is granted the
+//! slot next. Once another owner is known or asks for them, it drops and counts them.
+//!
 //! A *successor* is a connected participant that may take slots: it is eligible, and neither
 //! draining nor cordoned. Without one, nobody would fetch. Senders then refuse casts for a draining
 //! owner, and that owner handles all that it has accepted before it takes a state. If the

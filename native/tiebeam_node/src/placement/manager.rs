@@ -550,7 +550,11 @@ impl Manager {
     /// Handles a message about a claim that was lost, suspended or resumed.
     async fn claim_changed(&mut self, signal: &Signal, own: &Pid) -> Option<Event> {
         if let Some((name, Token(token))) = lost_claim(signal) {
-            return self.slot_of(name).map(|slot| Event::Lost { slot, token });
+            let slot = self.slot_of(name)?;
+            if self.runners.get(slot).is_none() {
+                self.casts.lose(slot as u32);
+            }
+            return Some(Event::Lost { slot, token });
         }
         let (status, name, token) = claim_status(signal)?;
         let slot = self.slot_of(name)?;

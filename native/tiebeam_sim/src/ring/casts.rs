@@ -46,6 +46,8 @@ pub(super) struct Casts {
     /// The slots that this node has claimed, until another owner has fetched their casts. Each has
     /// the time since which that owner is known.
     claimed: BTreeMap<usize, Option<Instant>>,
+    /// The slots that were lost with the lease, until they are granted again.
+    pub lost: BTreeSet<usize>,
     last_arrival: Option<Instant>,
     is_polling: bool,
 }
@@ -99,13 +101,13 @@ impl World {
         !self.is_last_owner(node) || (have_ceased && !host.casts.is_fetching(slot))
     }
 
-    pub(super) fn accept(&mut self, node: NodeId, mut cast: Request) {
+    pub(super) fn accept(&mut self, node: NodeId, cast: Request) {
         let slot = cast.slot;
         let owner = self.remote_owner(node, slot);
         let host = &mut self.nodes[node];
         host.casts.last_arrival = Some(self.now);
-        cast.is_late |= !host.casts.claimed.contains_key(&slot);
         if !host.casts.claimed.contains_key(&slot)
+            && !host.casts.lost.contains(&slot)
             && let Some(owner) = owner
         {
             self.counters.count("late cast forwarded");
@@ -128,6 +130,7 @@ impl World {
 
     pub(super) fn begin_fetch(&mut self, node: NodeId, slot: usize) {
         let host = &mut self.nodes[node];
+        host.casts.lost.remove(&slot);
         host.casts.claiming(slot);
         let peers = host
             .tables
@@ -198,7 +201,19 @@ impl World {
 
     // ---- the previous owner
 
+    /// Drops the casts of a slot that has another owner, if this node has lost it.
+    fn drop_if_lost(&mut self, node: NodeId, slot: usize) {
+        let casts = &mut self.nodes[node].casts;
+        if casts.lost.contains(&slot) {
+            for cast in casts.queues.remove(&slot).unwrap_or_default().requests {
+                self.counters.count("cast dropped after a lost lease");
+                self.report_lost_cast(node, cast, Cause::LeaseLost);
+            }
+        }
+    }
+
     pub(super) fn give_casts(&mut self, node: NodeId, slot: usize, owner: NodeId) {
+        self.drop_if_lost(node, slot);
         let host = &mut self.nodes[node];
         let mut batch = Vec::new();
         let mut has_more = false;
@@ -232,11 +247,10 @@ impl World {
     }
 
     fn forward(&mut self, node: NodeId, slot: usize, owner: NodeId) {
-        let has_left = self.nodes[node].published.is_none();
+        self.drop_if_lost(node, slot);
         let casts = &mut self.nodes[node].casts;
         casts.claimed.remove(&slot);
-        for mut cast in casts.queues.remove(&slot).unwrap_or_default().requests {
-            cast.is_late |= has_left;
+        for cast in casts.queues.remove(&slot).unwrap_or_default().requests {
             self.counters.count("cast forwarded unasked");
             self.send_message(node, owner, Message::Request(cast));
         }
@@ -273,6 +287,7 @@ impl World {
             let Some(owner) = self.remote_owner(node, slot) else {
                 continue;
             };
+            self.drop_if_lost(node, slot);
             let host = &mut self.nodes[node];
             let since = *host
                 .casts

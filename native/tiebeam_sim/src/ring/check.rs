@@ -17,7 +17,8 @@ const MAX_STALL: Duration = Duration::from_secs(25);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rule {
-    /// A state is lost only with a crash, or when a stop has to give up. It is never outdated.
+    /// A state is lost only with a crash or a session, or when a stop has to give up. It is never
+    /// outdated.
     States,
     /// The same holds for an accepted cast, and none is handled twice.
     Casts,
@@ -55,6 +56,8 @@ impl fmt::Display for Violation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Crash,
+    /// Its session has expired.
+    LeaseLost,
     /// A timer has fired, or a state could not be taken.
     GaveUp,
     /// The node has no handoff.
@@ -111,6 +114,7 @@ impl World {
         let host = &self.nodes[node];
         match (cause, &host.stop) {
             (Cause::Crash, _) => true,
+            (Cause::LeaseLost, _) => self.silence.is_some_and(|(silent, _)| silent == node),
             (Cause::GaveUp, Some(stop)) => {
                 self.now.since(stop.began) >= self.backlog_deadline()
                     || self.now.since(stop.progressed) >= STALL_TIMEOUT
@@ -175,7 +179,7 @@ impl World {
         }
         if self.ledger.casts.remove(&request.id).is_none() {
             self.violate(Rule::Casts, format!("{request:?} is handled twice"));
-        } else if is_overtaken && !request.is_late {
+        } else if is_overtaken {
             self.violate(Rule::Order, format!("{request:?} was overtaken"));
         }
     }

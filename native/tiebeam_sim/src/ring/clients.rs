@@ -29,9 +29,6 @@ pub(super) struct Request {
     pub time: Duration,
     /// How long its reply is deferred after that.
     pub deferred: Option<Duration>,
-    /// Whether it may be overtaken: it reached a previous owner that had handed over its casts, or
-    /// remained with one that no longer waited for a fetch.
-    pub is_late: bool,
 }
 
 /// The request that a client waits for, and when it was issued.
@@ -104,7 +101,6 @@ impl World {
             is_call: false,
             time,
             deferred: None,
-            is_late: false,
         }
     }
 

@@ -256,6 +256,15 @@ impl World {
                 self.command(node, slot, Command::ReleaseClaim { token, wait });
             }
             Action::Start { slot, .. } => self.start_partition(node, slot),
+            Action::Release {
+                slot,
+                reason: Reason::Lost,
+            } => {
+                if !matches!(self.mutant, Some(Mutant::PassesOnLostCasts)) {
+                    self.nodes[node].casts.lost.insert(slot);
+                }
+                self.end_partition(node, slot);
+            }
             Action::Release { slot, reason } => {
                 let mode = match reason {
                     Reason::Shutdown => Mode::Stop(self.stop_plan(node)),

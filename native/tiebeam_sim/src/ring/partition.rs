@@ -519,7 +519,7 @@ impl World {
         self.end_partition(node, slot);
     }
 
-    fn end_partition(&mut self, node: NodeId, slot: usize) {
+    pub(super) fn end_partition(&mut self, node: NodeId, slot: usize) {
         self.refuse_calls(node, slot);
         if self.nodes[node]
             .partitions

@@ -22,6 +22,9 @@ pub enum Scenario {
     StopAll,
     /// A node crashes while partitions move.
     Crash,
+    /// All packets of a node are dropped until its session has expired, and then sent again. This
+    /// replaces every other crash.
+    Silence,
     /// The quorum is lost for seconds while partitions move.
     Outage,
     /// A node stops without a quorum.
@@ -59,6 +62,8 @@ pub enum Mutant {
     NeverReclaims,
     /// A cast is sent to an owner that is listed as dead.
     SendsToDeadOwner,
+    /// A participant passes on the casts of a slot that it has lost.
+    PassesOnLostCasts,
 }
 
 /// The application's version on a node.
@@ -97,6 +102,7 @@ pub(super) enum Step {
     Drain(usize),
     Stop(usize),
     Crash(usize),
+    Silence(usize, Duration),
     Outage(Duration),
     /// Applies to a random partition of the node.
     Obstruct(usize, Obstacle),
@@ -132,7 +138,11 @@ fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
 
 impl Plan {
     pub(super) fn new(seed: u64, is_large: bool, random: &mut Random) -> Self {
-        let scenario = SCENARIOS[(seed % SCENARIOS.len() as u64) as usize];
+        let count = SCENARIOS.len() as u64;
+        let scenario = match SCENARIOS[(seed % count) as usize] {
+            Scenario::Crash if seed / count % 2 == 1 => Scenario::Silence,
+            scenario => scenario,
+        };
         let (slots, kilobytes) = match is_large {
             true => pick(random, &[(4096, 1), (4096, 100), (1024, 1000)]),
             false => (pick(random, &[6, 16, 64]), pick(random, &[1, 250, 1000])),
@@ -224,6 +234,10 @@ fn steps(scenario: Scenario, random: &mut Random) -> VecDeque<Step> {
         Scenario::Crash => {
             steps.extend([start(count), wait(1500, random), Crash(1)]);
             steps.extend([wait(8000, random), start(1)]);
+        }
+        Scenario::Silence => {
+            let silence = seconds(6).plus(random.jitter(seconds(3)));
+            steps.extend([Step::Silence(1, silence), Wait(silence)]);
         }
         Scenario::Outage => {
             let outage = Outage(random.jitter(seconds(8)));

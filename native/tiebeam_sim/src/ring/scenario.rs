@@ -52,6 +52,7 @@ impl World {
             Step::Drain(name) => self.drain(self.node_named(name)),
             Step::Stop(name) => self.stop(self.node_named(name)),
             Step::Crash(name) => self.crash(self.node_named(name)),
+            Step::Silence(name, duration) => self.begin_silence(self.node_named(name), duration),
             Step::Outage(duration) => self.begin_outage(duration),
             Step::Obstruct(name, obstacle) => self.obstruct(self.node_named(name), obstacle),
             Step::Repair => self.encodings.clear(),

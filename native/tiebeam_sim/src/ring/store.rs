@@ -7,6 +7,7 @@ use tiebeam_core::dynamic_supervisor::parts::PART_BYTES;
 use tiebeam_core::placement::reconciler::{self, Refused};
 use tiebeam_core::{Duration, Instant};
 
+use super::check::Cause;
 use super::manager::Message;
 use super::partition::PartitionEvent;
 use super::tables::Change;
@@ -47,6 +48,10 @@ pub(super) enum StoreEvent {
     Committed(NodeId, usize, Command),
     /// The session of a node ends, which frees its claims.
     Expired(NodeId),
+    /// The peers of a silent node suspect it.
+    Suspected(NodeId),
+    /// Its session expires.
+    Superseded(NodeId),
     LeasesExpired,
     Recovered,
 }
@@ -99,8 +104,42 @@ impl World {
         self.after(duration, Event::Store(StoreEvent::Recovered));
     }
 
+    pub(super) fn begin_silence(&mut self, node: NodeId, duration: Duration) {
+        self.ledger.calm_since = None;
+        self.silence = Some((node, self.now + duration));
+        let (is_valid, claims) = (false, self.claims_of(node));
+        self.after(
+            LEASE,
+            Event::Node(node, Message::Lease { is_valid, claims }),
+        );
+        self.after(LEASE, Event::Store(StoreEvent::Suspected(node)));
+        self.after(SESSION_TTL, Event::Store(StoreEvent::Superseded(node)));
+    }
+
+    /// The node is no participant to its peers until its next packet arrives.
+    fn suspect(&mut self, node: NodeId) {
+        let published = self.nodes[node].published.clone();
+        for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
+            self.on_change(peer, Change::Participant(node, None));
+        }
+        self.broadcast(node, &Change::Participant(node, published));
+    }
+
+    fn supersede(&mut self, node: NodeId) {
+        for (slot, token) in self.claims_of(node) {
+            self.report_lost_state(node, slot, Cause::LeaseLost);
+            self.set_claim(slot, None);
+            let lost = reconciler::Event::Lost { slot, token };
+            self.send_message(VOTERS, node, Message::Reconciler(lost));
+        }
+        let (is_valid, claims) = (true, Vec::new());
+        self.send_message(VOTERS, node, Message::Lease { is_valid, claims });
+    }
+
     pub(super) fn on_store_event(&mut self, event: StoreEvent) {
         match (event, self.store.outage_end) {
+            (StoreEvent::Suspected(node), _) => self.suspect(node),
+            (StoreEvent::Superseded(node), _) => self.supersede(node),
             (StoreEvent::LeasesExpired, _) => self.renew_leases(),
             (StoreEvent::Recovered, _) => {
                 self.store.outage_end = None;
@@ -141,17 +180,19 @@ impl World {
         self.after(wait, Event::Node(node, Message::Reconciler(reply)));
     }
 
+    /// The node's slots and their tokens.
+    fn claims_of(&self, node: NodeId) -> Vec<(usize, u64)> {
+        let claims = self.store.claims.iter().enumerate();
+        let own =
+            claims.filter_map(|(slot, claim)| Some((slot, claim.filter(|it| it.0 == node)?.1)));
+        own.collect()
+    }
+
     fn renew_leases(&mut self) {
         for node in 0..self.nodes.len() {
-            let claims = self.store.claims.iter().enumerate();
-            let claims = claims.filter_map(|(slot, claim)| {
-                claim
-                    .filter(|it| it.0 == node)
-                    .map(|(_, token)| (slot, token))
-            });
             let message = Message::Lease {
                 is_valid: self.store.has_quorum(),
-                claims: claims.collect(),
+                claims: self.claims_of(node),
             };
             self.send_message(VOTERS, node, message);
         }

@@ -46,6 +46,8 @@ pub struct World {
     pub(super) store: Store,
     /// The partitions whose state takes long to encode, or fails to.
     pub(super) encodings: BTreeMap<usize, Option<Duration>>,
+    /// The node whose packets are or were dropped, and until when.
+    pub(super) silence: Option<(NodeId, Instant)>,
     pub(super) ledger: Ledger,
     pub(super) violation: Option<Violation>,
     pub(super) counters: Counters,
@@ -81,6 +83,7 @@ impl World {
             clients: Vec::new(),
             store: Store::new(plan.slots),
             encodings: BTreeMap::new(),
+            silence: None,
             ledger: Ledger::new(plan.slots),
             violation: None,
             counters: Counters::default(),
@@ -152,7 +155,9 @@ impl World {
 
     /// Delivers an event after a random delay, in the order of its connection.
     pub(super) fn send(&mut self, from: NodeId, to: NodeId, event: Event) {
-        let at = self.now + self.random.jitter(self.plan.max_latency);
+        let silence = self.silence.filter(|(node, _)| [from, to].contains(node));
+        let sent = silence.map_or(self.now, |(_, end)| end.max(self.now));
+        let at = sent + self.random.jitter(self.plan.max_latency);
         let arrival = self.arrivals.entry((from, to)).or_insert(at);
         *arrival = at.max(*arrival);
         let at = *arrival;

@@ -23,6 +23,7 @@ fn small_rings_follow_the_rules() {
     let (violations, counters) = run_seeds(false, seed::first(), 440);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     for event in seed::required(&[
+        "cast dropped after a lost lease",
         "cast fetched",
         "deferred reply abandoned",
         "move declined",
@@ -108,4 +109,10 @@ fn casts_must_outlast_the_stop_of_all_successors() {
 fn cast_for_a_dead_owner_must_fail() {
     let mutant = Mutant::SendsToDeadOwner;
     assert_caught(World::new(5), mutant, Scenario::Crash, Rule::Casts);
+}
+
+#[test]
+fn casts_of_a_lost_partition_must_not_be_passed_on() {
+    let mutant = Mutant::PassesOnLostCasts;
+    assert_caught(World::new(16), mutant, Scenario::Silence, Rule::Order);
 }

@@ -42,8 +42,8 @@ pub(super) struct Casts {
     /// The slots that this node has claimed, until another owner has fetched their casts. Each has
     /// the time since which that owner is known.
     claimed: BTreeMap<u32, Option<Instant>>,
-    /// The slots whose claim was lost. Their casts wait for this node, or for an owner that fetches
-    /// them. If they were forwarded, they could arrive long after newer ones.
+    /// The slots that were lost with the lease, until they are granted again. Their casts go to no
+    /// other node.
     lost: BTreeSet<u32>,
     /// Otherwise a stop does not wait for the next owners.
     expects_casts: bool,
@@ -86,9 +86,6 @@ impl Casts {
 
     /// Records a claim request. Senders may learn of its grant before this process does.
     pub(super) fn claiming(&mut self, slot: u32) {
-        if !self.held.contains_key(&slot) {
-            self.lost.remove(&slot);
-        }
         self.claimed.insert(slot, None);
     }
 
@@ -126,9 +123,23 @@ impl Casts {
         }
         self.spent.extend(unfinished.is_abandoned().then_some(slot));
         if is_lost {
-            self.lost.insert(slot);
+            self.lose(slot);
+        }
+    }
+
+    /// Records that a slot without a runner was lost.
+    pub(super) fn lose(&mut self, slot: u32) {
+        self.lost.insert(slot);
+        self.claimed.remove(&slot);
+        self.fetches.remove(&slot);
+    }
+
+    /// Drops the casts of a slot that has another owner, if this node has lost it.
+    fn drop_if_lost(&mut self, slot: u32) {
+        if self.lost.contains(&slot) {
+            let count = self.take(slot).len();
+            self.dropped.add(Cause::Lost, count);
             self.claimed.remove(&slot);
-            self.fetches.remove(&slot);
         }
     }
 
@@ -282,6 +293,7 @@ impl Casts {
         let mut batch = Vec::new();
         let has_runner = runners.get(slot as usize).is_some();
         if !has_runner {
+            self.drop_if_lost(slot);
             let mut bytes = 0;
             while bytes < BATCH_BYTES
                 && let Some(cast) = self.pop(slot)
@@ -351,8 +363,12 @@ impl Casts {
             self.advance_fetch(slot, fetch, |peer| peers.contains(peer), runners);
         }
         for slot in self.held.keys().copied().collect::<Vec<_>>() {
+            if self.remote_owner(slot).is_none() || runners.get(slot as usize).is_some() {
+                continue;
+            }
+            self.drop_if_lost(slot);
             let owner = self.connected_owner(slot);
-            let Some(owner) = owner.filter(|_| runners.get(slot as usize).is_none()) else {
+            let Some(owner) = owner.filter(|_| self.held.contains_key(&slot)) else {
                 continue;
             };
             let since = self.claimed.entry(slot).or_default();

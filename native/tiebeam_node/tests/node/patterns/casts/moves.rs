@@ -192,6 +192,49 @@ async fn extended_queued_casts_outlast_an_outage() {
     fixture.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_casts_of_a_lost_partition_reach_no_other_owner() {
+    logs::capture();
+    let fixture = Fixture::with_session(SESSION).await;
+    let ring = |at: usize| fixture.clusters[at].ring("superseded", 1);
+    let (former, list) = start_list(&ring(2)).await;
+    cast(&ring(2), Request::Block);
+    list.await_blocked(1).await;
+    fixture.cut().await;
+    await_drops("superseded", "while it handled them", 1).await;
+    let node = &fixture.nodes[2];
+    let send = |message: Term| node.cast_term(former.pid(), message).unwrap();
+    let send_old_cast = || {
+        let request = tiebeam_node::term::to_term(&Request::Push(7)).unwrap();
+        let tag = Term::atom("ring_cast");
+        send(Term::tuple([tag, 0.into(), "key".into(), request]));
+    };
+    let await_lost = async |count: usize| {
+        let metric = format!("tiebeam_lost_casts_total {count}\n");
+        until(&metric, || {
+            fixture.clusters[2].prometheus().contains(&metric)
+        })
+        .await;
+    };
+
+    // A new owner's request is delayed too.
+    send_old_cast();
+    let fetcher = node.spawn_anonymous().unwrap();
+    let tag = Term::atom("ring_fetch");
+    send(Term::tuple([tag, 0.into(), fetcher.pid().into()]));
+    await_lost(2).await;
+
+    send_old_cast();
+    let _next = ring(0).start(Quick(list.items.clone())).unwrap();
+    until("the takeover", || ring(0).owned() == [0]).await;
+    cast(&ring(0), Request::Push(0));
+    fixture.heal().await;
+    await_lost(3).await;
+    assert_eq!(call(&ring(0), Request::Count).await, 1);
+    list.assert_counts_to(1);
+    fixture.stop().await;
+}
+
 /// Each cast takes its number of milliseconds.
 struct Sleeper(History<u64>);
 
