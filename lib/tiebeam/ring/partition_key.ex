@@ -8,14 +8,25 @@ defmodule Tiebeam.Ring.PartitionKey do
 
   @type t :: {:"$tiebeam_partition", non_neg_integer}
 
-  @doc "Returns a partition's key, after `count` hashes on average."
+  @doc "Returns a partition's key."
   @spec find(Tiebeam.Ring.partition(), count :: pos_integer) :: t
-  def find(partition, count) when partition < count,
-    do: Enum.find(candidates(), &(Placement.partition(&1, count) == partition))
+  def find(partition, count) when partition < count, do: elem(cached(count), partition)
 
   @doc "Returns the keys of all partitions, in order."
   @spec all(count :: pos_integer) :: [t]
-  def all(count) do
+  def all(count), do: Tuple.to_list(cached(count))
+
+  # The keys depend only on the count, which is at most 4,096. That limits the terms, and none is
+  # ever replaced by a different one.
+  defp cached(count) do
+    with nil <- :persistent_term.get({__MODULE__, count}, nil) do
+      keys = List.to_tuple(search(count))
+      :persistent_term.put({__MODULE__, count}, keys)
+      keys
+    end
+  end
+
+  defp search(count) do
     keys =
       Enum.reduce_while(candidates(), %{}, fn key, keys ->
         keys = Map.put_new(keys, Placement.partition(key, count), key)

@@ -41,6 +41,15 @@ defmodule Tiebeam.Ring.CallAllTest do
     end
   end
 
+  test "a key is searched for only once" do
+    key = PartitionKey.find(0, 4095)
+    {:reductions, before} = Process.info(self(), :reductions)
+    assert [^key | _others] = PartitionKey.all(4095)
+    for partition <- 1..10, do: PartitionKey.find(partition, 4095)
+    {:reductions, total} = Process.info(self(), :reductions)
+    assert total - before < 4095
+  end
+
   test "the calls wait for the ring, and run concurrently", %{ring: ring} do
     test = self()
 

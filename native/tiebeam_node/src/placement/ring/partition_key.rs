@@ -3,11 +3,14 @@
 //! `Tiebeam.Ring.PartitionKey` finds the same keys in Elixir.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use tiebeam_core::placement::partition;
 use tiebeam_wire::{Atom, Term};
 
+use crate::node::Node;
 use crate::term::name::Name;
+use crate::util::sync::Mutex;
 
 const TAG: &str = "$tiebeam_partition";
 
@@ -16,16 +19,18 @@ pub(super) fn is_placeholder(key: &Term) -> bool {
     matches!(key.as_tuple(), Some([tag, _]) if tag.is_atom(TAG))
 }
 
-/// Returns a partition's key, after `count` hashes on average, if the partition exists.
-pub(super) fn find(number: u32, count: u32) -> Option<Name> {
-    if number >= count {
-        return None;
-    }
-    candidates().find(|key| partition(key.bytes(), count) == number)
-}
+/// The keys by partition count. That is at most 4,096, which limits the entries.
+#[derive(Default)]
+struct Cache(Mutex<BTreeMap<u32, Arc<[Name]>>>);
 
 /// Returns the keys of all partitions, in order.
-pub(super) fn all(count: u32) -> Vec<Name> {
+pub(super) fn all(node: &Node, count: u32) -> Arc<[Name]> {
+    let cache = node.extension::<Cache>();
+    let mut keys = cache.0.lock();
+    Arc::clone(keys.entry(count).or_insert_with(|| search(count)))
+}
+
+fn search(count: u32) -> Arc<[Name]> {
     let mut keys = BTreeMap::new();
     for key in candidates() {
         if keys.len() == count as usize {
