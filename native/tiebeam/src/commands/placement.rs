@@ -142,7 +142,7 @@ struct Row {
     weight: i64,
     labels: BTreeMap<String, String>,
     pinned: Vec<i64>,
-    /// How many partitions of a ring the node owns. Releases before 0.3.0 do not tell.
+    /// How many partitions of a ring the node owns. `None` for a pool.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<i64>,
 }
@@ -172,9 +172,8 @@ pub(crate) async fn list(kind: TaskKind, arguments: MembersArguments) -> Result<
         .iter()
         .filter(|participant| participant.kind == kind);
     let mut rows: Vec<Row> = matching.map(Row::from_participant).collect();
-    if kind == TaskKind::Ring
-        && let Some(owners) = work::owners(&arguments.member, "partitions").await?
-    {
+    if kind == TaskKind::Ring {
+        let owners = work::owners(&arguments.member, "partitions").await?;
         let parse = |owner: &Term| match owner.as_tuple()? {
             [ring, Term::Atom(node), count] => Some((
                 (ring.to_string(), node.as_str().to_owned()),
@@ -378,8 +377,8 @@ pub(crate) async fn request_on_node(
             .is_ok_and(|now| is_drained(&now))
     {
         log::note(format_args!(
-            "tiebeam: {} is still draining; if its application drained it, or it runs an earlier \
-             release, restart it to give it work again",
+            "tiebeam: {} is still draining; if its application drained it, restart it to give it \
+             work again",
             arguments.member.node
         ));
     }

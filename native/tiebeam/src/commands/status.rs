@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tiebeam_node::Term;
 
-use crate::arguments::{MemberArguments, MembersArguments};
+use crate::arguments::MembersArguments;
 use crate::escape::plain;
 use crate::failure::Failure;
 use crate::{client, member, registry};
@@ -60,9 +60,7 @@ struct Detail {
 
 pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
     let MembersArguments { member, json } = arguments;
-    let reply = request(&member, "status")
-        .await?
-        .ok_or_else(|| too_old(&member))?;
+    let reply = member::call(&member, Term::atom("status")).await?;
     let unexpected = || registry::unexpected(&member.node, &reply);
     let document = to_json(&reply, MAX_DEPTH).ok_or_else(unexpected)?;
     let status = Status::deserialize(&document).map_err(|_| unexpected())?;
@@ -74,24 +72,6 @@ pub(crate) async fn run(arguments: MembersArguments) -> Result<(), Failure> {
         true => Ok(()),
         false => Err(Failure::silent()),
     }
-}
-
-/// Sends a request. Returns `None` if the member's release does not know it.
-pub(super) async fn request(
-    member: &MemberArguments,
-    request: &'static str,
-) -> Result<Option<Term>, Failure> {
-    let reply = member::call(member, Term::atom(request)).await?;
-    let is_unknown = matches!(reply.as_tuple(), Some([_, why]) if why.is_atom("unknown_request"));
-    Ok((!is_unknown).then_some(reply))
-}
-
-pub(super) fn too_old(member: &MemberArguments) -> Failure {
-    Failure::new(format!(
-        "{} runs a release before 0.3.0, which lacks this command; ask an upgraded member, or \
-         use the status page",
-        member.node
-    ))
 }
 
 impl Status {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use tiebeam_node::{Pid, Term};
 
-use super::status;
 use crate::arguments::{MemberArguments, MembersArguments};
 use crate::failure::Failure;
 use crate::{client, member, registry, table};
@@ -39,9 +38,8 @@ struct Child {
 
 pub(crate) async fn singletons(arguments: MembersArguments) -> Result<(), Failure> {
     let MembersArguments { member, json } = arguments;
-    let owners = owners(&member, "singletons").await?;
     let mut rows = BTreeMap::new();
-    for row in owners.ok_or_else(|| status::too_old(&member))? {
+    for row in owners(&member, "singletons").await? {
         if let Some([name, Term::Atom(node), token, Term::Atom(state)]) = row.as_tuple() {
             let row = Singleton {
                 name: name.to_string(),
@@ -129,16 +127,14 @@ pub(crate) async fn children(arguments: MembersArguments) -> Result<(), Failure>
     ))
 }
 
-/// Fetches one list of the reply to `owners`. Returns `None` if the member's release lacks it.
+/// Fetches one list of the reply to `owners`.
 pub(super) async fn owners(
     member: &MemberArguments,
     list: &'static str,
-) -> Result<Option<Vec<Term>>, Failure> {
-    let Some(reply) = status::request(member, "owners").await? else {
-        return Ok(None);
-    };
+) -> Result<Vec<Term>, Failure> {
+    let reply = member::call(member, Term::atom("owners")).await?;
     match reply.as_map().and_then(|map| map.get_atom(list)?.as_list()) {
-        Some(rows) => Ok(Some(rows.to_vec())),
+        Some(rows) => Ok(rows.to_vec()),
         None => Err(registry::unexpected(&member.node, &reply)),
     }
 }

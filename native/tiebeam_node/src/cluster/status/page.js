@@ -150,10 +150,6 @@ const STYLES = { error: "bad", warning: "warning" };
 
 const problem = (severity, title, ...advice) => ({ severity, title, details: [], advice });
 
-// A load balancer may send the page's requests to any node.
-const OLD_RELEASE = problem("warning", "Problems unknown",
-  "This node runs an earlier release than the page.", "Reload the page.");
-
 const detailLine = ({ subject, reason }) =>
   element("p", "", ...(reason === null ? [subject] : [`${subject}: `, element("code", "", reason)]));
 
@@ -461,7 +457,7 @@ function showStatus(status) {
     `Tiebeam ${status.version}`,
   ].join(" · "));
   showCluster(status, latest);
-  showProblems(problems = status.problems ?? [OLD_RELEASE]);
+  showProblems(problems = status.problems);
   latest = status;
 }
 
