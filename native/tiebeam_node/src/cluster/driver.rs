@@ -222,7 +222,10 @@ impl Driver {
         while !events.is_empty() {
             for event in events {
                 match &event {
-                    Event::Connected { to, .. } => self.hosts.connected(&self.node, to.clone()),
+                    Event::Connected { to, .. } => {
+                        self.hosts.connected(&self.node, to.clone());
+                        self.dials.connected(to.as_str());
+                    }
                     Event::Exited { pid } => self.leadership.replica.name_guards.exited(pid),
                     _ => {}
                 }

@@ -58,6 +58,13 @@ impl Dials {
         });
     }
 
+    /// Ends a peer's outage, whichever side has dialled.
+    pub(in crate::cluster) fn connected(&mut self, peer: &str) {
+        if let Some(outage) = (Atom::new(peer).ok()).and_then(|peer| self.join.get_mut(&peer)) {
+            *outage = Outage::default();
+        }
+    }
+
     /// Waits for a dial to finish. Stays pending while there is none.
     ///
     /// # Cancel safety
@@ -84,9 +91,10 @@ impl Dials {
     /// Logs a failed dial. Only a lasting failure of a `join` node is a warning.
     fn log_failure(&mut self, node: &Node, peer: &Atom, error: Option<ConnectError>) {
         match (self.join.get_mut(peer), error) {
-            (None, None) => {}
+            (_, None) => {}
+            // The peer has dialled this node meanwhile.
+            (_, Some(_)) if node.router().connection(peer).is_some() => {}
             (None, Some(error)) => debug!(%peer, "failed to connect to member: {error}"),
-            (Some(outage), None) => *outage = Outage::default(),
             (Some(outage), Some(error)) => {
                 if !outage.has_begun() {
                     info!("failed to connect to {peer} (listed in `join`), retrying");
@@ -99,5 +107,26 @@ impl Dials {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tiebeam_core::discovery::DialFailure::Unreachable;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn restart_of_a_peer_that_has_dialled_gets_a_new_grace_period() {
+        let peer = Atom::new("b@h").unwrap();
+        let mut dials = Dials::joining([peer.clone()]);
+        let has_lasted = |dials: &mut Dials, minutes: u64| {
+            let now = tiebeam_core::Instant::from_millis(minutes * 60_000);
+            dials.join.get_mut(&peer).unwrap().record(Unreachable, now)
+        };
+        assert!(!has_lasted(&mut dials, 0));
+        dials.connected("b@h");
+        assert!(!has_lasted(&mut dials, 10));
+        assert!(has_lasted(&mut dials, 11));
     }
 }
