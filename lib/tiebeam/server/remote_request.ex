@@ -20,6 +20,7 @@ defmodule Tiebeam.Server.RemoteRequest do
   # | `:all_names`: the application's names in all scopes | `[{scope, name, pid, meta}]` |
   # | `{:child_names, pid}`, for a supervised child on this node | `[{supervisor name, id}]` |
   # | `{:groups, scope}` | `[{group, [{pid, meta}]}]` |
+  # | `:all_groups`: the application's groups in all scopes | `[{scope, group, pid, meta}]` |
   # | `:status` | the map behind `/status` |
   # | `:owners` | `%{singletons: [{name, node, token, state}], partitions: [{ring, node, count}]}` |
   #

@@ -358,8 +358,8 @@ pub(crate) struct MembersArguments {
 pub(crate) struct RegistryArguments {
     #[command(flatten)]
     pub(crate) member: MemberArguments,
-    /// Scope to list. Use global for the names in OTP's global. By default, names lists the
-    /// application's names in all other scopes, and groups lists the scope default.
+    /// Scope to list. Use global for the names in OTP's global. Defaults to all other
+    /// scopes, without Tiebeam's own names and groups.
     #[arg(long, value_name = "SCOPE")]
     pub(crate) scope: Option<String>,
     /// Print a JSON array of objects instead of a table; terms are written in Erlang syntax.

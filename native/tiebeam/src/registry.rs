@@ -5,10 +5,10 @@ use tiebeam_node::{Pid, Term};
 
 use crate::arguments::RegistryArguments;
 use crate::failure::Failure;
-use crate::{member, table};
+use crate::{client, member, table};
 
 /// The scope of names and groups that were registered without one.
-pub(crate) const DEFAULT_SCOPE: &str = "default";
+const DEFAULT_SCOPE: &str = "default";
 
 /// A name and its process, or a group and one of its members.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -47,6 +47,30 @@ pub(crate) async fn query(
         Term::List(rows) => Ok(rows),
         reply => Err(unexpected(&member.node, &reply)),
     }
+}
+
+/// Prints rows of the form `{Name, Pid, Meta}` or `{Scope, Name, Pid, Meta}`.
+pub(crate) fn print(
+    description: &str,
+    reply: &[Term],
+    arguments: &RegistryArguments,
+) -> Result<(), Failure> {
+    let mut rows = Vec::with_capacity(reply.len());
+    for row in reply {
+        match row.as_tuple() {
+            Some([name, Term::Pid(pid), meta]) => rows.push(Row::new(name, pid, meta)),
+            Some([Term::Atom(scope), name, Term::Pid(pid), meta]) => rows.push(Row {
+                scope: (scope.as_str() != DEFAULT_SCOPE).then(|| scope.as_str().to_owned()),
+                ..Row::new(name, pid, meta)
+            }),
+            _ => return Err(unexpected(&arguments.member.node, row)),
+        }
+    }
+    rows.sort();
+    if arguments.json {
+        return client::print_json(&rows);
+    }
+    client::print(format_args!("{}", table(description, &rows)))
 }
 
 /// Error for an unexpected reply: the member runs a different release, or rejected the request.

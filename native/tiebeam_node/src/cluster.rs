@@ -34,6 +34,7 @@
 //! | `{:names, scope}` | `[{name, pid, metadata}]`, in no particular order |
 //! | `:all_names` | `[{scope, name, pid, metadata}]` of all scopes but `global`, without Tiebeam's own names |
 //! | `{:groups, scope}` | `[{group, [{pid, metadata}]}]`, in no particular order |
+//! | `:all_groups` | `[{scope, group, pid, metadata}]` of all scopes, without Tiebeam's own groups |
 //! | `:leader` | `{:ok, node, term}`, or `:none` |
 //! | `:step_down`, `{:step_down, node}` | `{:ok, term}` once another node leads; `{:error, reason}` |
 //! | `:voters` | `{:ok, [%{node: node, voter: true, heard: true, matched: 12, member: 7}]}`; `heard` and `matched` are `nil` unless the leader replies, but each node knows its own `matched` |

@@ -204,6 +204,10 @@ if :rust in Support.Target.kinds() do
                  %{"id" => "2", "state" => "failing", "reason" => @markup}
                ] = rows.("children")
 
+        eventually(fn ->
+          match?([%{"scope" => "rooms", "name" => ~s(<<"lobby">>)}], rows.("groups"))
+        end)
+
         assert shape(rows.("status")) == shape(json(page <> "status"))
         assert {text, 0} = cli(host, ["status"])
         assert text =~ ~s(error: 1 child failing\n  2 in "games": #{@markup}\n)

@@ -51,6 +51,8 @@ defmodule Tiebeam.Registry.API.RemoteRequest do
   def parse(:all_names),
     do: {:long_read, &Enum.to_list(Registry.Reads.Scan.names(&1, :application, :metadata))}
 
+  def parse(:all_groups), do: {:long_read, &Registry.Reads.Scan.members/1}
+
   def parse({:child_names, pid}) when is_pid(pid),
     do: {:read, &Registry.Driver.child_names(&1, pid)}
 

@@ -66,6 +66,15 @@ defmodule Tiebeam.Registry.Reads.Scan do
     groups |> Stream.dedup() |> Enum.count()
   end
 
+  @doc "Returns `{scope, group, pid, metadata}` of the application's groups."
+  @spec members(Tiebeam.name()) :: [{atom, term, pid, term}]
+  def members(cluster) do
+    Table.groups_of(cluster)
+    |> stream(@membership, :application, {{:"$1", :"$2", :"$3", :"$4"}})
+    |> Enum.map(&put_elem(&1, 1, Key.to_name(elem(&1, 1))))
+    |> Listing.filter(&elem(&1, 2))
+  end
+
   @doc "Streams `{scope, group, node, metadata}` of Tiebeam's own groups."
   @spec internal_members(Tiebeam.name()) :: Enumerable.t()
   def internal_members(cluster) do

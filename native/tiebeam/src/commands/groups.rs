@@ -3,27 +3,28 @@
 use tiebeam_node::Term;
 
 use crate::arguments::RegistryArguments;
-use crate::client;
 use crate::failure::Failure;
-use crate::registry::{self, Row};
+use crate::{log, member, registry};
 
 pub(crate) async fn run(arguments: RegistryArguments) -> Result<(), Failure> {
-    let reply = registry::query("groups", &arguments).await?;
-    let mut rows = Vec::new();
-    for group in &reply {
-        let Some([name, Term::List(members)]) = group.as_tuple() else {
-            return Err(registry::unexpected(&arguments.member.node, group));
-        };
-        for member in members {
-            match member.as_tuple() {
-                Some([Term::Pid(pid), meta]) => rows.push(Row::new(name, pid, meta)),
-                _ => return Err(registry::unexpected(&arguments.member.node, member)),
-            }
+    let node = &arguments.member.node;
+    if arguments.scope.is_none() {
+        match member::call(&arguments.member, Term::atom("all_groups")).await? {
+            Term::List(rows) => return registry::print("GROUP", &rows, &arguments),
+            reply => log::note(format_args!(
+                "tiebeam: listing only the default scope, because {node} replied {reply}"
+            )),
         }
     }
-    rows.sort();
-    if arguments.json {
-        return client::print_json(&rows);
+    let mut rows = Vec::new();
+    for group in &registry::query("groups", &arguments).await? {
+        let Some([name, Term::List(members)]) = group.as_tuple() else {
+            return Err(registry::unexpected(node, group));
+        };
+        for member in members {
+            let fields = member.as_tuple().unwrap_or_default();
+            rows.push(Term::tuple([std::slice::from_ref(name), fields].concat()));
+        }
     }
-    client::print(format_args!("{}", registry::table("GROUP", &rows)))
+    registry::print("GROUP", &rows, &arguments)
 }

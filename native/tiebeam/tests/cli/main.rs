@@ -984,6 +984,8 @@ fn registrations_disappear_with_killed_node() {
         format!("{{register, default, <<\"db\">>, {pid}, #{{zone => 1}}}}"),
         format!("{{register, other, hidden, {pid}}}"),
         format!("{{join, default, workers, {pid}}}"),
+        format!("{{join, other, hidden, {pid}}}"),
+        format!("{{join, default, {{tiebeam, own}}, {pid}}}"),
     ] {
         let request = tiebeam_node::Term::parse(&request).unwrap();
         assert!(call(&host, "b@127.0.0.1", &request).is_atom("ok"));
@@ -998,7 +1000,13 @@ fn registrations_disappear_with_killed_node() {
     let hidden = json("hidden", "nil").replace("[{", r#",{"scope":"other","#);
     host.until(&names, &(db.trim_end_matches(']').to_owned() + &hidden));
     host.until(&[&names[..], &["--scope", "default"]].concat(), &db);
-    host.until(&groups, &json("workers", "nil"));
+    let workers = json("workers", "nil");
+    host.until(
+        &groups,
+        &(workers.trim_end_matches(']').to_owned() + &hidden),
+    );
+    let other = [&groups[..], &["--scope", "other"]].concat();
+    host.until(&other, &json("hidden", "nil"));
     let other = [&names[..], &["--scope", "other"]].concat();
     host.until(&other, &json("hidden", "nil"));
     let table = host.tiebeam(&[&["names", a][..], &cookie].concat());

@@ -11,6 +11,7 @@ use crate::cluster::registry::{
     self, DEFAULT_SCOPE, GLOBAL_SCOPE, Groups, Registration, Registry, RegistryError, STRONG_SCOPE,
     Shared, no_meta,
 };
+use crate::cluster::status::is_internal;
 use crate::term::name::{Name, term_of};
 
 /// A request about names or groups.
@@ -31,6 +32,8 @@ pub(in crate::cluster::driver) enum Read {
     /// The application's names in all scopes.
     AllNames,
     Groups,
+    /// The application's groups in all scopes.
+    AllGroups,
 }
 
 impl RegistryRequest {
@@ -52,6 +55,7 @@ impl RegistryRequest {
             ("names", []) => read(&default, Ok(Read::Names)),
             ("names", [scope]) => read(scope, Ok(Read::Names)),
             ("all_names", []) => read(&default, Ok(Read::AllNames)),
+            ("all_groups", []) => read(&default, Ok(Read::AllGroups)),
             ("groups", []) => read(&default, Ok(Read::Groups)),
             ("groups", [scope]) => read(scope, Ok(Read::Groups)),
             ("whereis", [name]) => read(&default, parse_name(name, Read::Whereis)),
@@ -115,6 +119,7 @@ impl Read {
                 Term::list(rows)
             }
             Self::AllNames => all_names(shared),
+            Self::AllGroups => all_groups(&shared),
             Self::Groups => {
                 let mut rows = Vec::new();
                 shared.table.each_group(scope, |group, members| {
@@ -152,7 +157,7 @@ impl Read {
                 Term::list(rows.collect::<Vec<_>>())
             }
             // Strong names have no groups.
-            Self::Members(_) | Self::Groups => Term::list([]),
+            Self::Members(_) | Self::Groups | Self::AllGroups => Term::list([]),
         }
     }
 
@@ -160,7 +165,7 @@ impl Read {
     pub(super) fn is_long(&self) -> bool {
         matches!(
             self,
-            Self::Members(_) | Self::Names | Self::AllNames | Self::Groups
+            Self::Members(_) | Self::Names | Self::AllNames | Self::Groups | Self::AllGroups
         )
     }
 }
@@ -184,6 +189,23 @@ fn all_names(shared: Shared) -> Term {
         ]))
     });
     Term::list(eventual.chain(strong).collect::<Vec<_>>())
+}
+
+/// Returns `[{Scope, Group, Pid, Meta}]`.
+fn all_groups(shared: &Shared) -> Term {
+    let mut members = Vec::new();
+    shared.table.each_group_key(|key, rows| {
+        if !is_internal(key.scope(), key.name()) {
+            members.extend(rows.values().map(|row| (key.clone(), row.clone())));
+        }
+    });
+    members.retain(|(_, row)| shared.is_visible(&row.pid));
+    let rows = members.into_iter().map(|(key, row)| {
+        let found = Registration::from_row(row);
+        let (scope, group) = (scope_term(key.scope()), term_of(key.name()));
+        Term::tuple([scope, group, Term::from(&found.pid), found.meta_or_nil()])
+    });
+    Term::list(rows.collect::<Vec<_>>())
 }
 
 /// Returns `{Pid, Meta}`.
