@@ -80,6 +80,7 @@ defmodule Tiebeam.Status do
     end
 
     shares = Enum.flat_map(inventory.placement, & &1.nodes)
+    observed = Table.Status.get(cluster)
 
     Native.status_problems(%{
       node: "#{node()}",
@@ -88,7 +89,9 @@ defmodule Tiebeam.Status do
       unavailable: membership.unavailable,
       has_leader: membership.leader != nil,
       voters: quorum && %{quorum | voters: texts.(quorum.voters), lost: texts.(quorum.lost)},
-      outdated: texts.(Table.Status.get(cluster).outdated),
+      outdated: texts.(observed.outdated),
+      dead_listed: texts.(observed.dead_listed),
+      unlinked: texts.(observed.unlinked),
       alive: with_status.(:alive),
       suspects: with_status.(:suspect),
       avoided: for(it <- shares, it.reason not in [nil, :operator], do: "#{it.node}"),

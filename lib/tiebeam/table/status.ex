@@ -23,6 +23,8 @@ defmodule Tiebeam.Table.Status do
           zones: [{node, String.t()}],
           unreached: [node],
           outdated: [node],
+          dead_listed: [node],
+          unlinked: [node],
           unowned: [
             %{
               kind: atom,

@@ -45,6 +45,14 @@ pub enum Activity {
     MemberLeft(NodeName),
     /// A member was declared dead.
     MemberDown(NodeName),
+    /// A member has been alive without a connection to this node for 10 seconds.
+    #[non_exhaustive]
+    LinkDown {
+        /// This node.
+        from: NodeName,
+        /// That member.
+        to: NodeName,
+    },
     /// Two running nodes have this name.
     DuplicateName(NodeName),
     /// A Raft leader was elected.
@@ -113,6 +121,7 @@ impl Activity {
             | Self::Owned(_)
             | Self::SingletonActive { .. } => false,
             Self::MemberDown(_)
+            | Self::LinkDown { .. }
             | Self::DuplicateName(_)
             | Self::QuorumLost { .. }
             | Self::VotersMissing(_)
@@ -128,6 +137,7 @@ impl Activity {
             Self::MemberUp(_) => "member_up",
             Self::MemberLeft(_) => "member_left",
             Self::MemberDown(_) => "member_down",
+            Self::LinkDown { .. } => "link_down",
             Self::DuplicateName(_) => "duplicate_name",
             Self::LeaderElected { .. } => "leader_elected",
             Self::QuorumLost { .. } => "quorum_lost",
@@ -147,6 +157,7 @@ impl Activity {
             Self::MemberUp(node)
             | Self::MemberLeft(node)
             | Self::MemberDown(node)
+            | Self::LinkDown { to: node, .. }
             | Self::DuplicateName(node)
             | Self::Restarted { from: node, .. }
             | Self::LeaderElected { node, .. }
@@ -162,6 +173,11 @@ impl fmt::Display for Activity {
             Self::MemberUp(node) => write!(f, "{node} joined the cluster"),
             Self::MemberLeft(node) => write!(f, "{node} left the cluster"),
             Self::MemberDown(node) => write!(f, "{node} is down"),
+            Self::LinkDown { from, to } => write!(
+                f,
+                "the link between {from} and {to} is down, although other members reach both, so \
+                 their names and groups are outdated on each other; check the network between them"
+            ),
             Self::DuplicateName(node) => write!(
                 f,
                 "two running nodes have the same name, {node}, and compete for its connections; \

@@ -19,6 +19,8 @@ struct Status<'a> {
     zones: Vec<(Atom, String)>,
     unreached: Vec<Atom>,
     outdated: Vec<Atom>,
+    dead_listed: Vec<Atom>,
+    unlinked: Vec<Atom>,
     unowned: Vec<UnownedTerm<'a>>,
 }
 
@@ -50,12 +52,9 @@ struct Quorum {
 
 impl Quorum {
     fn new(env: Env<'_>, quorum: &group::Quorum) -> NifResult<Self> {
-        let atoms = |nodes: &[NodeName]| -> NifResult<Vec<Atom>> {
-            nodes.iter().map(|node| node_atom(env, node)).collect()
-        };
         Ok(Self {
-            voters: atoms(&quorum.voters)?,
-            lost: atoms(&quorum.lost)?,
+            voters: atoms(env, &quorum.voters)?,
+            lost: atoms(env, &quorum.lost)?,
             alive: quorum.alive,
             needed: quorum.needed,
             expected: quorum.expected,
@@ -63,6 +62,10 @@ impl Quorum {
             majority_zone: quorum.majority_zone.clone(),
         })
     }
+}
+
+fn atoms(env: Env<'_>, nodes: &[NodeName]) -> NifResult<Vec<Atom>> {
+    nodes.iter().map(|node| node_atom(env, node)).collect()
 }
 
 /// `status(cluster) :: status`
@@ -81,10 +84,10 @@ fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status<'_>> {
             })
         };
         let unreached = view.unreached().map(|node| node_atom(env, node));
-        let outdated = view.outdated_nodes();
         Ok(Status {
-            outdated: (outdated.iter().map(|node| node_atom(env, node)))
-                .collect::<NifResult<_>>()?,
+            outdated: atoms(env, &view.outdated_nodes())?,
+            dead_listed: atoms(env, &view.dead_listed())?,
+            unlinked: atoms(env, &view.unlinked())?,
             unreached: unreached.collect::<NifResult<_>>()?,
             unowned: (view.unowned().iter().map(unowned)).collect::<NifResult<_>>()?,
             observation: view.observation().into(),

@@ -95,6 +95,19 @@ fn status_endpoint_returns_json() {
 }
 
 #[test]
+fn status_names_a_listed_member_that_has_crashed() {
+    let host = Host::new();
+    let b = host.node("b@127.0.0.1", &[]);
+    let (_a, page) = with_page(&host, "a@127.0.0.1", &["--join", "b@127.0.0.1"]);
+    until(&page, |status| alive(status) == 2);
+    b.signal("-KILL");
+    let is_named = |status: &Value| status["problems"][0]["title"] == "1 member down";
+    let problem = &until(&page, is_named)["problems"][0];
+    assert_eq!(problem["details"][0]["subject"], "b@127.0.0.1");
+    assert_eq!(problem["severity"], "warning");
+}
+
+#[test]
 fn status_page_shows_leader() {
     let host = Host::new();
     let (_a, page) = with_page(&host, "a@127.0.0.1", &["--voters", "a@127.0.0.1"]);

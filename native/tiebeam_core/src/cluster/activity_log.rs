@@ -1,6 +1,7 @@
 //! Decides which changes in the cluster are logged. It only observes the output of the other state
 //! machines, and sets no timer: their periodic wake-ups are precise enough for a log.
 
+mod absences;
 mod owners;
 mod rate_limit;
 mod singletons;
@@ -8,6 +9,7 @@ mod singletons;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::listing::Listing;
 use crate::activity::{Activity, Unowned};
 use crate::identity::NodeName;
 use crate::membership::{Membership, Status};
@@ -16,6 +18,7 @@ use crate::raft::group::{Group, Led, Readiness, Report};
 use crate::ready::Ready;
 use crate::registry::Change;
 use crate::time::{Duration, Instant};
+use absences::Absences;
 use owners::Owners;
 use rate_limit::RateLimit;
 use singletons::Singletons;
@@ -52,6 +55,7 @@ pub(super) struct ActivityLog {
     quorum: Quorum,
     singletons: Singletons,
     owners: Owners,
+    pub(super) absences: Absences,
     /// Bounded by the size of the membership table.
     instances: BTreeMap<NodeName, Instances>,
 }
@@ -100,6 +104,7 @@ impl ActivityLog {
         ready: &Ready,
         mark: Mark,
         members: &Membership,
+        listing: &Listing,
         group: Option<&Group>,
     ) {
         let notices = ready.notices.get(mark.notices..).unwrap_or_default();
@@ -114,6 +119,9 @@ impl ActivityLog {
         };
         for notice in notices {
             self.notice(now, notice, &members.me().node);
+        }
+        for activity in self.absences.observe(now, notices, members, listing) {
+            self.output.push(now, activity);
         }
         for report in ready.reports.get(mark.reports..).unwrap_or_default() {
             changed |= matches!(report, Report::Led(_) | Report::Members { .. });

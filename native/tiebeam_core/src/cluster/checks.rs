@@ -209,6 +209,16 @@ impl View<'_> {
         self.group.map(Group::outdated_nodes).unwrap_or_default()
     }
 
+    /// The dead members that `join` or discovery lists.
+    pub fn dead_listed(&self) -> Vec<NodeName> {
+        self.activity.absences.dead()
+    }
+
+    /// The members that are alive, but have long had no connection to this node.
+    pub fn unlinked(&self) -> Vec<NodeName> {
+        self.activity.absences.unlinked()
+    }
+
     fn is_alive(&self, node: &NodeName) -> bool {
         let member = match *node == self.me().node {
             true => Some(self.me()),

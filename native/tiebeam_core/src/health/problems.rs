@@ -38,8 +38,12 @@ pub struct Facts {
     pub outdated: Vec<String>,
     /// The alive members.
     pub alive: Vec<String>,
-    /// The suspected members. Dead ones stay listed for a long time, so they are no problem.
+    /// The suspected members.
     pub suspects: Vec<String>,
+    /// [`View::dead_listed`](crate::View::dead_listed). Other dead members may be gone for good.
+    pub dead_listed: Vec<String>,
+    /// [`View::unlinked`](crate::View::unlinked).
+    pub unlinked: Vec<String>,
     /// The nodes that placement avoids because of a fault.
     pub avoided: Vec<String>,
     /// All failing work.
@@ -111,12 +115,19 @@ impl Problem {
         self
     }
 
-    fn with_errors<'a>(mut self, mut errors: impl Iterator<Item = (String, &'a str)>) -> Self {
-        let listed = errors.by_ref().take(EXAMPLES);
-        (self.details).extend(listed.map(|(subject, error)| (subject, Some(summary(error)))));
-        let others = errors.count();
+    fn with_details(mut self, mut details: impl Iterator<Item = (String, Option<String>)>) -> Self {
+        self.details.extend(details.by_ref().take(EXAMPLES));
+        let others = details.count();
         (self.details).extend((others > 0).then(|| (format!("and {others} more"), None)));
         self
+    }
+
+    fn with_subjects(self, subjects: impl IntoIterator<Item = String>) -> Self {
+        self.with_details(subjects.into_iter().map(|subject| (subject, None)))
+    }
+
+    fn with_errors<'a>(self, errors: impl Iterator<Item = (String, &'a str)>) -> Self {
+        self.with_details(errors.map(|(subject, error)| (subject, Some(summary(error)))))
     }
 
     fn advising(mut self, text: &str) -> Self {
@@ -158,6 +169,8 @@ impl Facts {
             all.extend(voters.without_data());
             all.extend(voters.shortage(&self.alive));
         }
+        all.extend(self.dead_members());
+        all.extend(self.broken_links());
         all.extend(self.surroundings());
         all.sort_by_key(|problem| !problem.is_error);
         all
@@ -273,6 +286,29 @@ impl Facts {
                 "Such a node has the data of the Raft group that this one was forced from. Unless \
                  it joins within seconds, reset it: see \"Resetting a node\" in the Recovery guide",
             )
+        })
+    }
+
+    /// Voters have a problem of their own.
+    fn dead_members(&self) -> Option<Problem> {
+        let is_voter = |node| (self.voters.as_ref()).is_some_and(|it| it.voters.contains(node));
+        let dead = Vec::from_iter(self.dead_listed.iter().filter(|node| !is_voter(node)));
+        let title = format!("{} down", plural(dead.len(), "member", "members"));
+        (!dead.is_empty()).then(|| {
+            (Problem::warning(title).naming(&dead)).advising(
+                "Restart such a node, or remove it from the seed nodes and from discovery",
+            )
+        })
+    }
+
+    fn broken_links(&self) -> Option<Problem> {
+        let link = |peer| format!("between {} and {peer}", self.node);
+        let links = Vec::from_iter(self.unlinked.iter().map(link));
+        let title = format!("{} down", plural(links.len(), "link", "links"));
+        (!links.is_empty()).then(|| {
+            (Problem::warning(title).with_subjects(links))
+                .advising("Other members reach both ends, but names and groups need a direct link")
+                .advising("Check the network between the two nodes")
         })
     }
 
@@ -428,6 +464,23 @@ mod tests {
                 ("1 child failing", "7 in games", Some("games is broken")),
                 ("1 state machine failing", "bank", Some("badarith")),
                 ("Degraded: 1 voter down", "n2@h", None),
+            ]
+        );
+    }
+
+    #[test]
+    fn absent_members_are_named_once() {
+        let mut facts = cluster(3, 2, 3);
+        facts.dead_listed = vec!["n2@h".into(), "web@h".into()];
+        facts.unlinked = vec!["n1@h".into()];
+        let problems = facts.problems();
+        let rows = (problems.iter()).map(|it| format!("{}: {}", it.title, it.details[0].0));
+        assert_eq!(
+            Vec::from_iter(rows),
+            [
+                "Degraded: 1 voter down: n2@h",
+                "1 member down: web@h",
+                "1 link down: between n0@h and n1@h"
             ]
         );
     }

@@ -50,6 +50,7 @@ fn topic(activity: &Activity) -> &'static str {
     match activity {
         Activity::MemberUp(_) | Activity::MemberLeft(_) => "members that join or leave",
         Activity::MemberDown(_) => "members that are down",
+        Activity::LinkDown { .. } => "links that are down",
         Activity::DuplicateName(_) => "duplicate node names",
         Activity::LeaderElected { .. } => "leaders",
         Activity::QuorumLost { .. } | Activity::VotersMissing(_) | Activity::QuorumRestored => {

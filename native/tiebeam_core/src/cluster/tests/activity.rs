@@ -44,6 +44,54 @@ fn start_and_leave_log_no_warning() {
 }
 
 #[test]
+fn broken_link_is_reported_at_both_ends_until_it_heals() {
+    let mut world = World::default();
+    world.broken_link = Some(["b@h", "c@h"].map(name));
+    for node in NODES {
+        world.start(node, 0, &NODES);
+    }
+    let unlinked = |world: &mut World| NODES.map(|node| world.cluster(node).view().unlinked());
+    world.run(8_000);
+    assert!(unlinked(&mut world).iter().all(Vec::is_empty));
+    world.run(30_000);
+    let expected = [&[][..], &[name("c@h")], &[name("b@h")]];
+    assert_eq!(unlinked(&mut world), expected);
+    let logged = NODES.map(|node| lines(&mut world, node, "link"));
+    assert_eq!(logged.each_ref().map(Vec::len), [0, 1, 1]);
+    assert!(logged[1][0].starts_with("the link between b@h and c@h is down"));
+    for node in NODES {
+        let observation = world.cluster(node).view().observation();
+        assert_eq!(observation.check_health(), Ok(()));
+    }
+    world.broken_link = None;
+    world.run_until(60_000, |world| unlinked(world).iter().all(Vec::is_empty));
+}
+
+#[test]
+fn only_a_member_that_is_listed_and_has_crashed_is_missed() {
+    let mut world = World::default();
+    world.start("a@h", 0, &["seed@h", "leaves@h"]);
+    for node in ["seed@h", "leaves@h", "found@h", "unlisted@h"] {
+        world.start(node, 0, &["a@h"]);
+    }
+    world.list("a@h", &["a@h", "found@h"]);
+    world.run(5_000);
+    let (call, command) = (CallId(1), Command::Leave);
+    world.send("leaves@h", Event::Asked { call, command });
+    world.run(1_000);
+    for node in ["seed@h", "leaves@h", "found@h", "unlisted@h"] {
+        world.kill(node);
+    }
+    world.run(60_000);
+    let dead = |world: &mut World| world.cluster("a@h").view().dead_listed();
+    assert_eq!(dead(&mut world), ["found@h", "seed@h"].map(name));
+    assert!(lines(&mut world, "a@h", "link").is_empty());
+    world.list("a@h", &["a@h"]);
+    world.start("seed@h", 0, &["a@h"]);
+    world.run_until(10_000, |world| dead(world).is_empty());
+}
+
+#[test]
 fn quorum_loss_is_logged_once() {
     for survivor in NODES {
         let mut world = three_voters();

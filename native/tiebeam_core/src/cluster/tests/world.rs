@@ -33,6 +33,8 @@ pub(super) struct World {
     links: BTreeSet<(NodeName, NodeName)>,
     /// The nodes that can make no connections.
     pub(super) isolated: BTreeSet<NodeName>,
+    /// The two nodes that cannot connect to each other.
+    pub(super) broken_link: Option<[NodeName; 2]>,
     /// The name of each node that has been started.
     started: Vec<NodeName>,
 }
@@ -128,6 +130,10 @@ impl World {
         match self.nodes.get(&name(to)) {
             None => self.contact(from, Contact::NotRunning(name(to))),
             Some(node) if node.frozen => {}
+            Some(_)
+                if (self.broken_link.as_ref())
+                    .is_some_and(|ends| ends.contains(&name(from)) && ends.contains(&name(to))) => {
+            }
             Some(_) if cookies[0] != cookies[1] => {
                 self.contact(from, Contact::Unreachable(name(to)))
             }

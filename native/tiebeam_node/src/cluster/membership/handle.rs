@@ -132,7 +132,9 @@ pub(in crate::cluster) struct CoreStatus {
     witness: Option<WitnessStatus>,
     store_bytes: Option<usize>,
     unreached: Vec<NodeName>,
-    outdated: Vec<NodeName>,
+    pub(in crate::cluster) outdated: Vec<NodeName>,
+    pub(in crate::cluster) dead_listed: Vec<NodeName>,
+    pub(in crate::cluster) unlinked: Vec<NodeName>,
     unowned: Vec<tiebeam_core::Unowned>,
 }
 
@@ -150,6 +152,8 @@ impl CoreStatus {
             store_bytes: view.store_bytes(),
             unreached: view.unreached().cloned().collect(),
             outdated: view.outdated_nodes(),
+            dead_listed: view.dead_listed(),
+            unlinked: view.unlinked(),
             unowned: view.unowned().to_vec(),
         }
     }
@@ -265,9 +269,8 @@ impl ClusterHandle {
         leader.map(|(node, _)| node)
     }
 
-    /// See [`View::outdated_nodes`](tiebeam_core::View::outdated_nodes).
-    pub(in crate::cluster) fn outdated_nodes(&self) -> Vec<NodeName> {
-        self.status.get().outdated
+    pub(in crate::cluster) fn core_status(&self) -> CoreStatus {
+        self.status.get()
     }
 
     /// The size of the local replica's keys and values, or `None` without a Raft group.

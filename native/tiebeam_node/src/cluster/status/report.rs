@@ -4,7 +4,7 @@ use serde::Serialize;
 use tiebeam_core::health::problems::{self, Facts, Voters};
 use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
 use tiebeam_core::raft::group;
-use tiebeam_core::{Kind, Member, Status as MemberStatus};
+use tiebeam_core::{Kind, Member, NodeName, Status as MemberStatus};
 
 use super::failing_machines;
 use super::inventory::Inventory;
@@ -218,6 +218,8 @@ impl Cluster {
             let members = self.members.iter().filter(|it| it.status == status);
             members.map(|it| it.node.clone()).collect()
         };
+        let core = cluster.core_status();
+        let texts = |nodes: &[NodeName]| nodes.iter().map(ToString::to_string).collect();
         Facts {
             node: cluster.node().name().to_string(),
             unhealthy: self.health.troubles.clone(),
@@ -232,7 +234,9 @@ impl Cluster {
                 expected: quorum.expected,
                 tolerates: quorum.tolerates,
             }),
-            outdated: Vec::from_iter(cluster.outdated_nodes().iter().map(ToString::to_string)),
+            outdated: texts(&core.outdated),
+            dead_listed: texts(&core.dead_listed),
+            unlinked: texts(&core.unlinked),
             alive: with_status("alive"),
             suspects: with_status("suspect"),
             machines: failing_machines(cluster),
