@@ -71,6 +71,9 @@ defmodule Tiebeam.Raft.RemoteRequest do
   defp handler({:kv, :delete, key}, cluster),
     do: with_key(key, fn -> KV.delete(cluster, key, timeout: @timeout) end)
 
+  defp handler({:kv, :delete, key, revision}, cluster) when revision in 0..@max_revision,
+    do: with_key(key, fn -> KV.delete(cluster, key, expect: revision, timeout: @timeout) end)
+
   defp handler({:kv, :export}, cluster), do: fn -> KV.export(cluster, timeout: @timeout) end
 
   defp handler({:kv, :export, :local}, cluster),

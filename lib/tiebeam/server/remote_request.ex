@@ -22,6 +22,7 @@ defmodule Tiebeam.Server.RemoteRequest do
   # | `{:groups, scope}` | `[{group, [{pid, meta}]}]` |
   # | `:all_groups`: the application's groups in all scopes | `[{scope, group, pid, meta}]` |
   # | `:status` | the map behind `/status` |
+  # | `{:inspect, terms}` | their texts in the status |
   # | `:owners` | `%{singletons: [{name, node, token, state}], partitions: [{ring, node, count}]}` |
   #
   # `Tiebeam.Server` handles the first five itself. See `Tiebeam.Raft.RemoteRequest` for
@@ -58,6 +59,10 @@ defmodule Tiebeam.Server.RemoteRequest do
 
   defp parse(:status), do: status_read(&Status.read/1)
   defp parse(:owners), do: status_read(&Status.Inventory.owners_reply/1)
+
+  defp parse({:inspect, terms}) when length(terms) >= 0,
+    do: {:long_read, fn _cluster -> Enum.map(terms, &Status.Names.text/1) end}
+
   defp parse(request), do: Registry.API.RemoteRequest.parse(request)
 
   defp status_read(read),

@@ -135,7 +135,7 @@ pub(crate) enum Command {
     Label(LabelArguments),
     /// Delete the stored state with which a child or a ring partition fails to start.
     ///
-    /// The work then starts without a state. /health names such work.
+    /// The work then starts without a state. Work that runs is never affected.
     Discard(DiscardArguments),
     /// Remove the command at which a state machine has halted, and the rest of its batch.
     ///
@@ -469,8 +469,14 @@ pub(crate) struct DiscardArguments {
     pub(crate) member: MemberArguments,
     /// The supervisor or ring.
     pub(crate) name: String,
-    /// The child's ID, as text or in Erlang syntax, or the partition's number.
-    pub(crate) id: String,
+    /// The partition's number, or the child's ID: as the status shows it, as text, or in Erlang
+    /// syntax.
+    #[arg(required_unless_present = "all")]
+    pub(crate) id: Option<String>,
+    /// Discard every state with which its children or partitions fail to start. For a ring that
+    /// runs on no node, as after its removal, delete all its states.
+    #[arg(long, conflicts_with = "id")]
+    all: bool,
 }
 
 #[derive(Debug, Args)]

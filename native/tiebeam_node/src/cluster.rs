@@ -42,7 +42,7 @@
 //! | `{:subscribe_leader, pid}` | as for `:subscribe`; then `{:tiebeam, cluster, {:leader, node, term}}` immediately and after each change, where `node` is `nil` if there is no leader |
 //! | `{:unsubscribe_leader, pid}` | `:ok` |
 //! | `{:kv, :put, key, value}`, `{:kv, :delete, key}` | `{:ok, revision}` when the change is acknowledged; `{:error, reason}` |
-//! | `{:kv, :cas, key, revision, value}` | the same, or `{:error, {:differs, revision}}`; an absent key has revision 0 |
+//! | `{:kv, :cas, key, revision, value}`, `{:kv, :delete, key, revision}` | the same, or `{:error, {:differs, revision}}`; an absent key has revision 0 |
 //! | `{:kv, :get, key}` | `{:ok, value, revision}`; `:not_found`; `{:error, reason}` |
 //! | `{:kv, :list, prefix}` | `{:ok, [{key, value, revision}]}`, in order; `{:error, reason}` |
 //! | `{:kv, :get, key, :local}`, `{:kv, :list, prefix, :local}` | the same, from the local replica |

@@ -19,14 +19,14 @@ use crate::{log, member, registry, table};
 /// A participant: one node's process in a ring or a pool.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Participant {
-    kind: TaskKind,
-    name: Term,
+    pub(super) kind: TaskKind,
+    pub(super) name: Term,
     pub(super) pid: Pid,
     meta: Map,
 }
 
 impl Participant {
-    fn metadata(&self, key: &'static str) -> Option<&Term> {
+    pub(super) fn metadata(&self, key: &'static str) -> Option<&Term> {
         self.meta.get(&Term::atom(key))
     }
 
@@ -83,7 +83,7 @@ pub(super) async fn groups(member: &MemberArguments) -> Result<Vec<Term>, Failur
 }
 
 /// Fetches the participants of all rings and pools from a member.
-async fn participants(member: &MemberArguments) -> Result<Vec<Participant>, Failure> {
+pub(super) async fn participants(member: &MemberArguments) -> Result<Vec<Participant>, Failure> {
     let groups = groups(member).await?;
     let mut participants: Vec<Participant> = groups.iter().flat_map(parts_of).collect();
     participants.sort_by_key(|participant| {
@@ -440,7 +440,7 @@ pub(crate) async fn label(arguments: LabelArguments) -> Result<(), Failure> {
 }
 
 /// Finds the participants of one ring or pool.
-pub(super) async fn task_participants(
+async fn task_participants(
     member: &MemberArguments,
     target: &TargetArguments,
 ) -> Result<Vec<Participant>, Failure> {

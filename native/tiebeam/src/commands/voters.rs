@@ -95,7 +95,7 @@ fn refused(target: &str, reason: &Term) -> Failure {
             String::from_utf8_lossy(text.as_slice()).into_owned()
         }
         _ if reason.is_atom("unknown") => {
-            "timed out, but the change may still be applied; check with `tiebeam voters`".to_owned()
+            "timed out, but the change may still be applied; list the voters to check".to_owned()
         }
         _ => leader::refusal(reason)
             .unwrap_or_else(|| format!("failed to change the voters: {reason}")),

@@ -9,7 +9,7 @@ use crate::arguments::{MemberArguments, MembersArguments};
 use crate::failure::Failure;
 use crate::{client, member, registry, table};
 
-const FAILING_SCOPE: &str = "tiebeam_failing";
+pub(super) const FAILING_SCOPE: &str = "tiebeam_failing";
 
 #[derive(Serialize)]
 struct Singleton {
@@ -140,7 +140,7 @@ pub(super) async fn owners(
 }
 
 /// Fetches the names of a scope, with their processes and metadata.
-async fn names(
+pub(super) async fn names(
     member: &MemberArguments,
     scope: &'static str,
 ) -> Result<Vec<(Term, Pid, Term)>, Failure> {

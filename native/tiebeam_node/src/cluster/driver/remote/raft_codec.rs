@@ -100,6 +100,10 @@ impl RaftRequest {
                 key,
                 expect: Expect::Anything,
             }),
+            ("delete", [key, revision]) => {
+                let expect = Expect::Revision(u64::try_from(revision.as_integer()?).ok()?);
+                bytes(key).map(|key| Command::Delete { key, expect })
+            }
             ("export", [read]) if read.is_atom("local") => {
                 return Some(Ok(Self::Export(Consistency::Local)));
             }
