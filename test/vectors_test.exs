@@ -11,10 +11,31 @@ defmodule VectorsTest do
   alias Tiebeam.Registry.Conflicts.SupervisedChild
   alias Tiebeam.RustService.Channel.BusyPoll
   alias Tiebeam.StateMachine.Callbacks
+  alias Tiebeam.Status.Failing
 
   test "the check of a restored state matches the shared vectors" do
     replay("machine_preserves.txt", fn ["preserves", stored, own], nil ->
       {Callbacks.preserves?(term(stored), term(own)), nil}
+    end)
+  end
+
+  test "the status's problems match the shared vectors" do
+    lists =
+      ~w(unhealthy outdated alive suspects dead_listed unlinked avoided machines unowned halted)a
+
+    facts =
+      Map.merge(Map.new(lists, &{&1, []}), %{node: "a@h", has_left: false, has_leader: false})
+
+    facts = Enum.into(~w(not_ready unavailable voters witness_error store)a, facts, &{&1, nil})
+
+    replay("problems.txt", fn [field, how | names], nil ->
+      metadata = %{reason: "econnrefused", since: 0, failures: 3, stored_state: how != "crash"}
+
+      failing =
+        names |> Enum.flat_map(&Failing.entry(term(&1), :b@h, metadata)) |> Failing.failures()
+
+      [problem] = Tiebeam.Native.status_problems(Map.put(facts, :failing, failing))
+      {Map.fetch!(problem, String.to_atom(field)) || "-", nil}
     end)
   end
 

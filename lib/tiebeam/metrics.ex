@@ -72,6 +72,8 @@ defmodule Tiebeam.Metrics do
     health = Tiebeam.health(cluster)
     metrics = Tiebeam.metrics(cluster)
     {leader, term} = Table.Status.leader(cluster)
+    failing = Tiebeam.Status.Failing.entries(cluster)
+    {failing_children, failing_work} = Enum.split_with(failing, &(elem(&1, 0) == :child))
     {uptime, _since_the_last_call} = :erlang.statistics(:wall_clock)
 
     IO.iodata_to_binary([
@@ -94,12 +96,12 @@ defmodule Tiebeam.Metrics do
       gauge(
         "failing_children",
         "Number of supervised children in the cluster that keep failing",
-        Enum.count(Scan.failing(cluster))
+        length(failing_children)
       ),
       gauge(
         "failing_work",
         "Number of singletons, pool workers and ring partitions in the cluster that keep failing",
-        length(Scan.failing_work(cluster))
+        length(failing_work)
       ),
       gauge(
         "unowned_work",

@@ -31,7 +31,8 @@ defmodule Tiebeam.Plug do
   The header and the tab's title show the most serious problem, and all problems are listed below
   the header. It is green only if the checks pass, all work runs, the Raft group has all the voters
   that its configuration calls for, the store has room, and no node is avoided because of a fault.
-  `/status` has the list under `problems`, and `tiebeam status` prints it.
+  `/status` has the list under `problems`, and `tiebeam status` prints it. A problem may have a
+  `cause`, a `remedy` and a shell `command`, which `advice` repeats as lines.
 
   The page refreshes every 2 seconds, also in a hidden tab. It is marked as stale once a request
   fails, a proxy repeats a reply, or the data is 6 seconds old. That age includes any time for which

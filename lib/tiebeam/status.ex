@@ -16,7 +16,8 @@ defmodule Tiebeam.Status do
 
   The report ends with a run of 5 s, or when you stop the work. Except for a supervised child, it
   also ends with a successful start after failed starts, or 15 s after the work was due to restart
-  on that node.
+  on that node. If the node crashes, the report stays until the next owner reports the work, or for
+  15 s after the failover.
 
   ## Missing voters
 
@@ -54,9 +55,9 @@ defmodule Tiebeam.Status do
   @doc false
   @spec read(Tiebeam.name(), readiness :: map) :: JSON.t()
   def read(cluster, %{members: members, leader: leader?} \\ %{members: 1, leader: false}) do
-    unhealthy = Checks.failures(cluster, :health)
-    waits = List.first(Checks.failures(cluster, {:ready, members, leader?}))
-    membership = membership(cluster, unhealthy)
+    unhealthy = Checks.troubles(cluster, :health)
+    waits = List.first(Checks.troubles(cluster, {:ready, members, leader?}))
+    membership = membership(cluster, Enum.map(unhealthy, & &1.text))
     inventory = Inventory.scan(cluster)
     uptime = System.monotonic_time() - :erlang.system_info(:start_time)
 
@@ -67,12 +68,13 @@ defmodule Tiebeam.Status do
       connected: Enum.sort(Node.list()),
       processes: :erlang.system_info(:process_count),
       cluster: Map.merge(membership, Inventory.truncate(inventory)),
-      waits: waits,
-      problems: problems(cluster, membership, inventory, waits)
+      waits: waits[:text],
+      problems: problems(cluster, membership, inventory, unhealthy, waits)
     }
   end
 
-  defp problems(cluster, %{quorum: quorum, store: store} = membership, inventory, waits) do
+  defp problems(cluster, membership, inventory, unhealthy, waits) do
+    %{quorum: quorum, store: store} = membership
     texts = fn nodes -> Enum.map(nodes, &Atom.to_string/1) end
 
     with_status = fn status ->
@@ -84,9 +86,10 @@ defmodule Tiebeam.Status do
 
     Native.status_problems(%{
       node: "#{node()}",
-      unhealthy: membership.health.troubles,
+      has_left: "#{node()}" in with_status.(:left),
+      unhealthy: unhealthy,
       not_ready: waits,
-      unavailable: membership.unavailable,
+      unavailable: observed.unavailable,
       has_leader: membership.leader != nil,
       voters: quorum && %{quorum | voters: texts.(quorum.voters), lost: texts.(quorum.lost)},
       outdated: texts.(observed.outdated),

@@ -54,7 +54,7 @@ defmodule ChangingChildrenTest do
     Beam.on(a, Agent, :update, [pid, Map, :put, [:goals, 3]])
     start(b, first)
     stop(a)
-    eventually(fn -> check(b, "health") =~ "`tiebeam discard NODE s 1`" end)
+    eventually(fn -> check(b, "health") =~ "`tiebeam discard #{b.node} s 1`" end)
     assert on(b, :whereis, [1]) == nil
 
     assert on(b, :discard_state, [1]) == :ok

@@ -122,7 +122,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
   defp text(:unreadable, children, cause) do
     "failed to start #{children} with the handoff state; keeping it, and failing /health until " <>
-      "a rollback, a fix, discard_state/2 or `tiebeam discard NODE NAME ID`#{details(cause)}"
+      "a rollback, a fix, or a discard with the command in the status#{details(cause)}"
   end
 
   defp text(:handoff_failed, children, text) do

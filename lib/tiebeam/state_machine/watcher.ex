@@ -8,6 +8,7 @@ defmodule Tiebeam.StateMachine.Watcher do
   @spec start(Tiebeam.name(), GenServer.name()) :: :ok
   def start(cluster, process) do
     {replica, [parent | _]} = {self(), Process.get(:"$ancestors")}
+    Tiebeam.StateMachine.Failing.start(cluster, process)
     {watcher, monitor} = spawn_monitor(fn -> watch(cluster, process, replica, parent) end)
 
     # A monitor that is set after the exit gets no reason.

@@ -4,8 +4,7 @@ defmodule Tiebeam.Status.Checks do
 
   alias Tiebeam.{Native, Standalone, Table}
   alias Tiebeam.Net.Naming
-  alias Tiebeam.Registry.Reads.Scan
-  alias Tiebeam.Status.Names
+  alias Tiebeam.Status.{Failing, Names}
 
   @type check :: :serving | :health | {:ready, members :: pos_integer, leader? :: boolean}
 
@@ -21,12 +20,16 @@ defmodule Tiebeam.Status.Checks do
 
   @doc "Returns the reasons why a check fails."
   @spec failures(Tiebeam.name(), check) :: [String.t()]
-  def failures(cluster, check) do
+  def failures(cluster, check), do: Enum.map(troubles(cluster, check), & &1.text)
+
+  @doc "Like `failures/2`, with the topic of each reason, and its first `line` in the response."
+  @spec troubles(Tiebeam.name(), check) :: [%{text: String.t(), topic: atom, line: String.t()}]
+  def troubles(cluster, check) do
     health = Tiebeam.health(cluster)
 
     for outcome <- outcomes(cluster, check),
         outcome != :ok,
-        do: describe(outcome, check, health)
+        do: trouble(outcome, check, health)
   end
 
   # The core of such a VM sees a sound cluster of one node.
@@ -37,15 +40,12 @@ defmodule Tiebeam.Status.Checks do
   end
 
   defp outcomes(cluster, observation, :health) do
-    missing_code? =
-      Enum.any?(Scan.failing(cluster), &match?({_, _, _, %{missing_code: true}}, &1))
-
+    failing = Failing.entries(cluster)
+    missing_code? = Enum.any?(failing, &match?({:child, _, _, _, %{missing_code: true}}, &1))
     observation = %{observation | has_missing_code: missing_code?}
     machines = for {name, _error} <- Table.Machines.failing(cluster), do: Names.text(name)
-    discard = unreadable_state(cluster)
-
-    with [] <- Native.health_troubles(observation, failing_work(cluster), machines, discard),
-         do: [:ok]
+    troubles = Native.health_troubles(observation, failing_work(failing), machines)
+    with [] <- unreadable_states(failing) ++ troubles, do: [:ok]
   end
 
   defp outcomes(cluster, observation, check) do
@@ -56,35 +56,17 @@ defmodule Tiebeam.Status.Checks do
       else: [outcome]
   end
 
-  defp failing_work(cluster) do
-    for {kind, name, _slot, node, _metadata} <- Scan.failing_work(cluster),
-        node == node(),
+  defp failing_work(failing) do
+    for {kind, name, _slot, node, _metadata} <- failing,
+        kind in [:singleton, :pool, :ring] and node == node(),
         uniq: true,
         do: "#{kind} #{inspect(name)}"
   end
 
-  # Returns the arguments of `tiebeam discard` for the first work that fails with its state.
-  defp unreadable_state(cluster) do
-    partitions =
-      for {:ring, name, slot, node, %{stored_state: true}} <- Scan.failing_work(cluster),
-          node == node(),
-          do: [name, slot]
-
-    children =
-      for {name, id, _node, %{stored_state: true}} <- Scan.failing(cluster), do: [name, id]
-
-    with [_name, _id] = first <- Enum.min(partitions ++ children, fn -> nil end),
-         do: Enum.map_join(first, " ", &argument/1)
-  end
-
-  # Quotes a name or an ID for a shell. The CLI reads Erlang's syntax.
-  defp argument(term) do
-    if (is_integer(term) or is_atom(term) or is_binary(term)) and
-         "#{term}" =~ ~r"\A[A-Za-z0-9_.:/-]+\z" do
-      "#{term}"
-    else
-      text = ~c"~0tp" |> :io_lib.format([term]) |> IO.chardata_to_string()
-      "'#{String.replace(text, "'", "'\\''")}'"
+  defp unreadable_states(failing) do
+    with [_ | _] = entries <- Enum.filter(failing, &match?(%{stored_state: true}, elem(&1, 4))) do
+      for reason <- Native.unreadable_states(Failing.failures(entries), "#{node()}"),
+          do: {:work, reason}
     end
   end
 
@@ -107,6 +89,16 @@ defmodule Tiebeam.Status.Checks do
       match?(%{status: :left}, Tiebeam.member(cluster, node()))
   end
 
+  defp trouble(outcome, check, health) do
+    line = subject(outcome) <> describe(outcome, health.group)
+    %{text: describe(outcome, check, health), topic: topic(outcome), line: line}
+  end
+
+  defp topic({topic, _reason}) when topic in [:no_quorum, :work], do: topic
+  defp topic({:leaderless, _reason}), do: :no_leader
+  defp topic(:no_leader), do: :no_leader
+  defp topic(_outcome), do: :other
+
   defp subject(outcome) when is_tuple(outcome) or outcome == :raft_stopped, do: "this node "
   defp subject(_outcome), do: ""
 
@@ -116,7 +108,7 @@ defmodule Tiebeam.Status.Checks do
   defp describe(outcome, _check, health), do: describe(outcome, health.group)
 
   defp describe(:ok, _group), do: "ok"
-  defp describe({:failed, reason}, _group), do: reason
+  defp describe({_topic, reason}, _group), do: reason
   defp describe(:no_leader, _group), do: "no leader is known"
 
   defp describe(:raft_stopped, {:stopped, reason}),

@@ -5,16 +5,12 @@ defmodule Tiebeam.Status.Inventory do
 
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Registry.Reads.Scan
-  alias Tiebeam.Status.{JSON, Names, Search}
+  alias Tiebeam.Status.{Failing, JSON, Names, Search}
 
   # Maximum number of rows per list. The rest are only counted.
   @max_rows 200
 
   @placement_kinds [:ring, :pool]
-
-  @failing_kinds [:singleton, :pool, :ring, :child]
-
-  @max_integer 0x7FFF_FFFF_FFFF_FFFF
 
   # A node is absent until it is found among the participants.
   @share %{
@@ -36,7 +32,7 @@ defmodule Tiebeam.Status.Inventory do
       names: names(cluster),
       groups: Scan.count_groups(cluster),
       locks: cluster |> Scan.locks() |> holders(),
-      failing: failing(cluster),
+      failing: cluster |> Failing.entries() |> Failing.failures(),
       unowned: unowned(cluster),
       outbox: Table.Outbox.get(cluster),
       state_machines:
@@ -88,26 +84,8 @@ defmodule Tiebeam.Status.Inventory do
     }
   end
 
-  defp failing(cluster) do
-    children = Stream.map(Scan.failing(cluster), &Tuple.insert_at(&1, 0, :child))
-
-    for {kind, name, id, node, %{since: since, failures: failures, reason: reason}} <-
-          Stream.concat(Scan.failing_work(cluster), children),
-        kind in @failing_kinds and since in 0..@max_integer and failures in 0..@max_integer do
-      %{
-        kind: kind,
-        name: Names.text(name),
-        id: if(kind in [:child, :ring], do: Names.text(id)),
-        node: Atom.to_string(node),
-        reason: reason,
-        since: since,
-        failures: failures
-      }
-    end
-  end
-
   defp failing_row({row, spread}) do
-    row = %{row | node: String.to_existing_atom(row.node)}
+    row = Map.delete(%{row | node: String.to_existing_atom(row.node)}, :has_state)
     row = Map.put(row, :supervisor, if(row.kind == :child, do: row.name))
 
     case spread do

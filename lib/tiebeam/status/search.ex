@@ -5,7 +5,7 @@ defmodule Tiebeam.Status.Search do
 
   alias Tiebeam.{Codec, Native, Table}
   alias Tiebeam.Registry.Reads.Scan
-  alias Tiebeam.Status.{JSON, Names}
+  alias Tiebeam.Status.{Failing, JSON, Names}
 
   @page_size 25
 
@@ -76,13 +76,10 @@ defmodule Tiebeam.Status.Search do
 
   # Partitions or workers that fail alike are one row.
   defp rows(cluster, :failing) do
-    children =
-      for {supervisor, id, node, %{reason: reason}} <- Scan.failing(cluster),
-          do: {{:failing, supervisor, node}, id, Native.printable(reason)}
-
-    for {kind, name, _slot, node, %{reason: reason}} <- Scan.failing_work(cluster), uniq: true do
-      {{:failing, kind, node}, name, Native.printable(reason)}
-    end ++ children
+    for {kind, name, id, node, %{reason: reason}} <- Failing.entries(cluster), uniq: true do
+      {scope, name} = if kind == :child, do: {name, id}, else: {kind, name}
+      {{:failing, scope, node}, name, Native.printable(reason)}
+    end
   end
 
   defp rows(cluster, kind), do: Stream.filter(work(cluster), &match?({^kind, _, _}, elem(&1, 0)))

@@ -144,22 +144,33 @@ defmodule Tiebeam.Table.Machines do
 
     members
     |> :ets.match_object({{:machine, :_}, :_})
-    |> Enum.flat_map(fn {{:machine, process}, {pid, status}} ->
-      crash = last_crash(members, process)
-
-      cond do
-        crash != nil and (crash.pid == pid or looping?(crash)) ->
-          [%{status | failure: crash.text}]
-
-        Process.alive?(pid) ->
-          [status]
-
-        true ->
-          []
-      end
-    end)
+    |> Enum.flat_map(&current(members, &1))
     |> Enum.sort_by(&{&1.name, &1.failure == nil, &1.revision})
     |> Enum.dedup_by(& &1.name)
+  end
+
+  @doc "Returns the name, the failure and the recent crashes of a replica that needs an operator."
+  @spec failure(Tiebeam.name(), GenServer.name()) :: {binary, String.t(), non_neg_integer} | nil
+  def failure(cluster, process) do
+    members = Table.members_of(cluster)
+
+    case Enum.flat_map(:ets.lookup(members, {:machine, process}), &current(members, &1)) do
+      [%{name: name, failure: text}] when text != nil ->
+        {name, text, last_crash(members, process)[:loop][:failures] || 0}
+
+      _healthy ->
+        nil
+    end
+  end
+
+  defp current(members, {{:machine, process}, {pid, status}}) do
+    crash = last_crash(members, process)
+
+    cond do
+      crash != nil and (crash.pid == pid or looping?(crash)) -> [%{status | failure: crash.text}]
+      Process.alive?(pid) -> [status]
+      true -> []
+    end
   end
 
   # A supervisor starts the successor at once.

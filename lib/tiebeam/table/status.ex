@@ -25,6 +25,8 @@ defmodule Tiebeam.Table.Status do
           outdated: [node],
           dead_listed: [node],
           unlinked: [node],
+          unavailable: %{(:cause | :remedy | :command) => String.t() | nil} | nil,
+          orphaned_failures: [{name :: binary, node, metadata :: binary}],
           unowned: [
             %{
               kind: atom,

@@ -12,8 +12,7 @@ pub(crate) const SURVIVORS_WARNING: &str =
 /// Follows each message about a lost quorum.
 pub(crate) const FORCE_ADVICE: &str = "If the voters are lost for good, run \
     `Tiebeam.Leader.force_new_cluster(cluster, i_know: true)` or \
-    `tiebeam voters NODE --force-new-cluster` on one survivor: see \"Lost quorum\" in the \
-    Recovery guide";
+    the CLI's `--force-new-cluster` on one survivor: see \"Lost quorum\" in the Recovery guide";
 
 /// Follows each message about work without an owner.
 pub(crate) const UNOWNED_ADVICE: &str = "it on a node, or check that its nodes are up, have a quorum, \

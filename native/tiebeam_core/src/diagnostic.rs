@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::activity::Activity;
+use crate::health::advice::{Advice, command};
 use crate::identity::NodeName;
 use crate::membership::MAX_PEERS;
 use crate::time::Duration;
@@ -18,9 +19,9 @@ const UNREACHED_ADVICE: &str = "check the connection, or remove what is not part
 
 const FORCE_ADVICE: &str = "If you are sure that no node has data, end the wait on one voter, with \
     `Tiebeam.Leader.force_new_cluster(cluster, i_know: true)` or \
-    `tiebeam voters NODE --force-new-cluster`";
+    the CLI's `--force-new-cluster`";
 
-const EXPORT_ADVICE: &str = "export the keys with `tiebeam kv NODE export --local FILE` or \
+const EXPORT_ADVICE: &str = "export the keys with the CLI's `export --local` or \
     `Tiebeam.KV.export(cluster, consistency: :local)`";
 
 /// A message for the log, from [`Ready::diagnostics`](crate::Ready::diagnostics).
@@ -230,6 +231,32 @@ impl Diagnostic {
             | Self::TookOver(node)
             | Self::GroupForked(node) => Some(node),
             _ => None,
+        }
+    }
+
+    /// The full message, with the command that it advises. `me` is this node.
+    pub(crate) fn advice(&self, me: &NodeName) -> Advice {
+        let export = |node: &NodeName| {
+            command(&["kv", node.as_str(), "export", "--local", "yielded.backup"])
+        };
+        let command = match self {
+            Self::BootstrapDelayed {
+                timeout: Duration::MAX,
+                ..
+            }
+            | Self::BootstrapAwaitsData(_)
+            | Self::BootstrapAwaitsClusterId(_)
+            | Self::BootstrapAwaitsPeers(_)
+            | Self::BootstrapUnlisted => {
+                Some(command(&["voters", me.as_str(), "--force-new-cluster"]))
+            }
+            Self::BootstrapAwaitsReset(nodes) => nodes.first().map(export),
+            Self::GroupYielded { has_keys: true, .. } => Some(export(me)),
+            _ => None,
+        };
+        Advice {
+            command,
+            ..format!("{self:#}").into()
         }
     }
 

@@ -1,10 +1,13 @@
 //! The checks that every host serves at `/serving`, `/health` and `/ready`, and the problems that
 //! its status lists.
 
+pub(crate) mod advice;
 pub mod failing;
 pub mod problems;
+pub mod unreadable;
 mod work_names;
 
+pub use advice::Advice;
 pub use work_names::WorkNames;
 
 use alloc::vec::Vec;
@@ -137,26 +140,13 @@ pub enum HealthError {
     /// The handler of a Rust ring uses a lock that a panic has poisoned.
     #[error("has a poisoned lock in its {0}; check its log and restart it")]
     Poisoned(WorkNames),
-    /// A ring's partition or a supervised child fails to start with its stored state. The text is
-    /// what `tiebeam discard NODE` takes, such as `carts 3`, for the first of them.
-    #[error(
-        "has work that fails to start with its stored state; roll back, or drop that state with \
-         `tiebeam discard NODE {0}`"
-    )]
+    /// A partition or a child of these rings and supervisors, on any node, fails to start with its
+    /// stored state. `/health` and the status have the reason and the remedy.
+    #[error("sees work that fails to start with its stored state, in {0}; see its status")]
     UnreadableState(WorkNames),
     /// A state machine on this node is down, or keeps crashing. The status has its error.
     #[error("has a state machine that does not run, {0}; see its status")]
     MachineDown(WorkNames),
-}
-
-impl HealthError {
-    /// Returns [`UnreadableState`](Self::UnreadableState) for the arguments of `tiebeam discard`.
-    /// Long ones become placeholders, because a truncated ID could be that of other work.
-    #[doc(hidden)]
-    pub fn unreadable_state(arguments: &str) -> Self {
-        let names = Some(WorkNames::new(arguments)).filter(|it| it.as_str() == arguments);
-        Self::UnreadableState(names.unwrap_or_else(|| WorkNames::new("NAME ID")))
-    }
 }
 
 impl Phase {
@@ -193,6 +183,10 @@ impl Observation {
 
     /// Returns all that needs an operator's attention, without what follows from another trouble.
     pub fn troubles(&self) -> Vec<HealthError> {
+        // A node that has left keeps no members, so it cannot judge the cluster.
+        if !self.is_member && self.phase == Phase::Stopping {
+            return present([(self.is_raft_stopped, HealthError::ShuttingDown)]).collect();
+        }
         let mut troubles: Vec<_> = self.node_troubles().collect();
         let is_cut_off = troubles.iter().any(|it| *it != HealthError::Overloaded);
         let has_leader = self.is_leader_alive || self.is_led_elsewhere;

@@ -1,6 +1,7 @@
 //! Bindings for [`tiebeam_core::health`]. The typespecs are in `lib/tiebeam/native.ex`.
 
 use rustler::{NifMap, NifTaggedEnum};
+use tiebeam_core::health::problems::Topic;
 use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::raft::group::{Phase, Readiness};
 
@@ -79,13 +80,17 @@ enum Check {
     Ready(usize, bool),
 }
 
-/// The plug has its own text for the failures that are atoms.
+/// The plug has its own text for the failures that are atoms. The others are tagged with their
+/// [`Topic`].
 #[derive(NifTaggedEnum)]
 enum Outcome {
     Ok,
     RaftStopped,
     ForeignGroup,
     NoLeader,
+    NoQuorum(String),
+    Leaderless(String),
+    Work(String),
     Failed(String),
 }
 
@@ -95,7 +100,12 @@ impl From<HealthError> for Outcome {
             HealthError::RaftStopped => Self::RaftStopped,
             HealthError::ForeignGroup => Self::ForeignGroup,
             HealthError::NoLeader => Self::NoLeader,
-            error => Self::Failed(error.to_string()),
+            error => match Topic::of(error) {
+                Topic::NoQuorum => Self::NoQuorum(error.to_string()),
+                Topic::NoLeader => Self::Leaderless(error.to_string()),
+                Topic::Work => Self::Work(error.to_string()),
+                Topic::Other => Self::Failed(error.to_string()),
+            },
         }
     }
 }
@@ -111,18 +121,16 @@ fn health_check(term: ObservationTerm, check: Check) -> Outcome {
     result.map_or_else(Outcome::from, |()| Outcome::Ok)
 }
 
-/// `health_troubles(observation, failing_work, failing_machines, unreadable_state) :: [outcome]`
+/// `health_troubles(observation, failing_work, failing_machines) :: [outcome]`
 #[rustler::nif]
 fn health_troubles(
     term: ObservationTerm,
     failing_work: Vec<&str>,
     failing_machines: Vec<&str>,
-    unreadable_state: Option<&str>,
 ) -> Vec<Outcome> {
-    let state = unreadable_state.map(HealthError::unreadable_state);
     let work = WorkNames::list(failing_work).map(HealthError::WorkDown);
     let troubles = Observation::from(term).troubles().into_iter();
     let machines = WorkNames::list(failing_machines).map(HealthError::MachineDown);
-    let troubles = troubles.chain(state).chain(work).chain(machines);
+    let troubles = troubles.chain(work).chain(machines);
     troubles.map(Outcome::from).collect()
 }

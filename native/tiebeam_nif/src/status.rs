@@ -5,6 +5,7 @@ mod problems;
 use rustler::{Atom, Binary, Env, NifMap, NifResult, ResourceArc};
 use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
 use tiebeam_core::raft::group;
+use tiebeam_core::registry::Entry;
 use tiebeam_core::{NodeName, Unowned};
 
 use crate::health_check::ObservationTerm;
@@ -22,6 +23,9 @@ struct Status<'a> {
     dead_listed: Vec<Atom>,
     unlinked: Vec<Atom>,
     unowned: Vec<UnownedTerm<'a>>,
+    unavailable: Option<problems::AdviceTerm>,
+    /// The name, the node and the metadata of each.
+    orphaned_failures: Vec<(Binary<'a>, Atom, Binary<'a>)>,
 }
 
 #[derive(NifMap)]
@@ -84,7 +88,14 @@ fn status(env: Env<'_>, member: ResourceArc<Member>) -> NifResult<Status<'_>> {
             })
         };
         let unreached = view.unreached().map(|node| node_atom(env, node));
+        let orphan = |entry: &Entry| {
+            let (name, meta) = (binary(env, entry.key.name()), binary(env, &entry.meta));
+            Ok((name, node_atom(env, &entry.node)?, meta))
+        };
         Ok(Status {
+            unavailable: view.unavailable_advice().map(Into::into),
+            orphaned_failures: (view.orphaned_failures().iter().map(orphan))
+                .collect::<NifResult<_>>()?,
             outdated: atoms(env, &view.outdated_nodes())?,
             dead_listed: atoms(env, &view.dead_listed())?,
             unlinked: atoms(env, &view.unlinked())?,

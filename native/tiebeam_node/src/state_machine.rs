@@ -1,6 +1,7 @@
 //! Replicated state machines: every node applies the same commands in the same order.
 
 mod encoding;
+mod failing;
 mod replica;
 mod request;
 mod state;
@@ -24,6 +25,7 @@ use crate::cluster::membership::ClusterHandle;
 use crate::cluster::raft::{Consistency, LeadershipError};
 use crate::cluster::status::MachineStatus;
 use crate::node::process::Process;
+use crate::node::runtime::Work;
 use crate::placement::restart::{Child, Supervised};
 use crate::util::paused_clock::pace;
 use crate::util::sync::Mutex;
@@ -232,13 +234,15 @@ impl<M: StateMachine> Machine<M> {
             return Err(LeadershipError::NoGroup);
         }
         let requests = Arc::new(Mutex::new(mpsc::channel(1).0));
+        let status = self.cluster.report_machine(&self.name);
         let spec = Spec {
             requests: Arc::clone(&requests),
             cluster: self.cluster.clone(),
             name: self.name.clone(),
             snapshot_interval: self.snapshot_interval,
             allows_data_loss: self.allows_data_loss,
-            status: self.cluster.report_machine(&self.name),
+            _failing: failing::follow(&self.cluster, &self.name, Arc::clone(&status)),
+            status,
             process: self.process.clone(),
             init: Arc::new(Mutex::new(Box::new(init))),
         };
@@ -267,6 +271,7 @@ struct Spec<M: StateMachine> {
     snapshot_interval: u64,
     allows_data_loss: bool,
     status: Arc<Mutex<MachineStatus>>,
+    _failing: Work<()>,
     process: Option<String>,
     init: Init<M>,
 }

@@ -147,7 +147,7 @@ defmodule Tiebeam.Ring.HandoffTest do
     stop()
     start(Handoff, partitions: 8)
     bad = Ring.partition_for(@ring, 0)
-    eventually(fn -> Enum.any?(health(), &(&1 =~ "`tiebeam discard NODE r #{bad}`")) end)
+    eventually(fn -> Enum.any?(health(), &(&1 =~ "`tiebeam discard #{node()} r #{bad}`")) end)
     assert Ring.discard_state(@ring, rem(bad + 1, 8)) == {:error, :running}
     assert [_state] = stored()
     assert Ring.discard_state(@ring, bad) == :ok

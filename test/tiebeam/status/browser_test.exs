@@ -80,7 +80,7 @@ if :rust in Support.Target.kinds() do
     defp ready_advice(node) do
       {_status, _headers, body} = HttpProxy.forward(node.url).("ready")
       [_check, advice] = String.split(to_string(body), "singletons cannot run: ")
-      advice |> String.replace("`", "") |> String.trim()
+      advice |> String.replace(["`", "Command: "], "") |> String.trim()
     end
 
     for host <- [:beam, :rust] do
@@ -287,7 +287,7 @@ if :rust in Support.Target.kinds() do
         on(beam, KV, :put, ["tiebeam/machine/stock/c/0/0", :erlang.term_to_binary(["7"])])
 
       await_text(tab, "#state.bad", "1 state machine failing")
-      assert text(tab, "#troubles") =~ ~r/"stock": .*ArithmeticError/
+      assert text(tab, "#troubles") =~ ~r/"stock" on \S+: .*ArithmeticError/
       await_text(tab, "#registry", ~r/"stock".*ArithmeticError.*state machine/s)
     end
 

@@ -247,6 +247,7 @@ if :rust in Support.Target.kinds() do
 
       assert text =~ "error: Quorum lost"
       assert text =~ "Do not stop the survivors"
+      assert text =~ "\n  tiebeam voters #{context.beam.node} --force-new-cluster\n"
     end
   end
 end

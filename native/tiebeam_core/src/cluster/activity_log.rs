@@ -2,6 +2,7 @@
 //! machines, and sets no timer: their periodic wake-ups are precise enough for a log.
 
 mod absences;
+mod failures;
 mod owners;
 mod rate_limit;
 mod singletons;
@@ -19,6 +20,7 @@ use crate::ready::Ready;
 use crate::registry::Change;
 use crate::time::{Duration, Instant};
 use absences::Absences;
+use failures::Failures;
 use owners::Owners;
 use rate_limit::RateLimit;
 use singletons::Singletons;
@@ -56,6 +58,7 @@ pub(super) struct ActivityLog {
     singletons: Singletons,
     owners: Owners,
     pub(super) absences: Absences,
+    pub(super) failures: Failures,
     /// Bounded by the size of the membership table.
     instances: BTreeMap<NodeName, Instances>,
 }
@@ -139,6 +142,8 @@ impl ActivityLog {
         for activity in self.owners.check(now, claims, keys, is_down) {
             self.output.push(now, activity);
         }
+        let failover = group.map_or(Duration::ZERO, Group::session_ttl);
+        self.failures.expire(now, failover);
         self.output.advance(now);
     }
 
@@ -146,6 +151,7 @@ impl ActivityLog {
     pub(super) fn observe_names(&mut self, now: Instant, changes: &[Change]) {
         for change in changes {
             self.owners.registry_changed(change);
+            self.failures.registry_changed(now, change);
             if let Some(activity) = self.singletons.registry_changed(change) {
                 self.output.push(now, activity);
             }
@@ -182,7 +188,10 @@ impl ActivityLog {
             Notice::Up(member) | Notice::Left(member) if member.node == *this_node => return,
             Notice::Up(member) => Activity::MemberUp(member.node.clone()),
             Notice::Left(member) => Activity::MemberLeft(member.node.clone()),
-            Notice::Down(member) => Activity::MemberDown(member.node.clone()),
+            Notice::Down(member) => {
+                self.failures.crashed(now, &member.node);
+                Activity::MemberDown(member.node.clone())
+            }
             Notice::Conflict { kept, .. } => return self.duplicate(now, &kept.node),
             Notice::Forgotten(member) => {
                 self.instances.remove(&member.node);

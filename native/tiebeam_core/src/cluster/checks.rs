@@ -3,6 +3,7 @@
 //! No timer is set: a node without a working Raft group wakes often enough to announce itself.
 
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::{Cluster, View};
@@ -11,6 +12,7 @@ use crate::health::Observation;
 use crate::identity::NodeName;
 use crate::membership::Status;
 use crate::raft::group::{Condition, Group, Phase, Quorum};
+use crate::registry::Entry;
 use crate::time::{Duration, Instant};
 
 /// Minimum interval between two reviews, which keeps them off the path of each request.
@@ -198,9 +200,11 @@ impl View<'_> {
         }
     }
 
-    /// Counts the voters. `None` if this node does not know them, as before it has the Raft log.
+    /// Counts the voters. `None` if this node does not know them, as before it has the Raft log, or
+    /// once it has left.
     pub fn quorum(&self) -> Option<Quorum> {
-        self.group?.quorum(|node| self.is_alive(node))
+        let group = self.group.filter(|_| !self.has_left)?;
+        group.quorum(|node| self.is_alive(node))
     }
 
     /// The nodes that have returned with the data of a Raft group that a forced one has replaced,
@@ -217,6 +221,11 @@ impl View<'_> {
     /// The members that are alive, but have long had no connection to this node.
     pub fn unlinked(&self) -> Vec<NodeName> {
         self.activity.absences.unlinked()
+    }
+
+    /// The entries of failing work whose nodes have just crashed. That work still counts as failing.
+    pub fn orphaned_failures(&self) -> Arc<[Entry]> {
+        self.activity.failures.orphans()
     }
 
     fn is_alive(&self, node: &NodeName) -> bool {

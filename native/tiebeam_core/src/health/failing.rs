@@ -1,6 +1,7 @@
 //! The status's rows of failing work, and the text of their exit reasons.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write;
@@ -13,6 +14,9 @@ const HEAD_BYTES: usize = 300;
 
 const ELLIPSIS: &str = " … ";
 
+/// Maximum length of a name in a problem, in characters.
+const NAME_CHARS: usize = 80;
+
 /// What fails, in the order of the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -24,6 +28,8 @@ pub enum Kind {
     Ring,
     /// A dynamic supervisor's child.
     Child,
+    /// A state machine's replica.
+    StateMachine,
 }
 
 impl Kind {
@@ -34,7 +40,20 @@ impl Kind {
             Self::Pool => "pool",
             Self::Ring => "ring",
             Self::Child => "child",
+            Self::StateMachine => "state_machine",
         }
+    }
+
+    /// Returns a text such as `2 children`.
+    pub(super) fn count(self, count: usize) -> String {
+        let (one, many) = match self {
+            Self::Singleton => ("singleton", "singletons"),
+            Self::Pool => ("pool worker", "pool workers"),
+            Self::Ring => ("ring partition", "ring partitions"),
+            Self::Child => ("child", "children"),
+            Self::StateMachine => ("state machine", "state machines"),
+        };
+        plural(count, one, many)
     }
 }
 
@@ -56,6 +75,8 @@ pub struct Failure {
     pub since: i64,
     /// Number of failures since it was last healthy.
     pub failures: i64,
+    /// Whether it fails to start with a stored state, which stays until it is discarded.
+    pub has_state: bool,
 }
 
 /// A row of the status: one failure, or all those of a ring.
@@ -72,7 +93,7 @@ pub struct Row {
 /// turns, so that one with many failures hides no other.
 pub fn rows(failures: &[Failure], limit: usize) -> (usize, Vec<Row>) {
     let mut rows = Vec::new();
-    for ((kind, _), group) in by_work(failures) {
+    for ((kind, _), group) in by_work(failures.iter()) {
         match kind {
             Kind::Ring => rows.push((0, group[0], Some(group))),
             _ => rows.extend((group.into_iter().enumerate()).map(|(turn, it)| (turn, it, None))),
@@ -98,7 +119,9 @@ pub fn rows(failures: &[Failure], limit: usize) -> (usize, Vec<Row>) {
 }
 
 /// Groups the failures by kind and name. Each group is sorted, and not empty.
-pub(super) fn by_work(failures: &[Failure]) -> BTreeMap<(Kind, &str), Vec<&Failure>> {
+pub(super) fn by_work<'a>(
+    failures: impl Iterator<Item = &'a Failure>,
+) -> BTreeMap<(Kind, &'a str), Vec<&'a Failure>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for failure in failures {
         let group = groups.entry((failure.kind, failure.name.as_str()));
@@ -106,6 +129,32 @@ pub(super) fn by_work(failures: &[Failure]) -> BTreeMap<(Kind, &str), Vec<&Failu
     }
     groups.values_mut().for_each(|group| group.sort());
     groups
+}
+
+/// Counts the children or partitions in a group. The same one may fail on several nodes.
+pub(super) fn count(group: &[&Failure]) -> usize {
+    BTreeSet::from_iter(group.iter().map(|it| &it.id)).len()
+}
+
+/// Names a group's work, with its first failure as an example.
+pub(super) fn describe(group: &[&Failure]) -> String {
+    let name = shorten(&group[0].name);
+    match (group[0].id.as_deref().map(shorten), count(group)) {
+        (None, _) => name,
+        (Some(id), 1) => format!("{id} in {name}"),
+        (Some(id), count) => format!("{count} in {name}, such as {id}"),
+    }
+}
+
+pub(super) fn plural(count: usize, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}
+
+pub(super) fn shorten(name: &str) -> String {
+    match name.char_indices().nth(NAME_CHARS) {
+        Some((end, _)) => format!("{}…", &name[..end]),
+        None => name.into(),
+    }
 }
 
 /// Converts bytes to text, with an escape such as `\xFC` for each byte that is not UTF-8.
@@ -157,7 +206,6 @@ fn is_stack_frame(line: &str) -> bool {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use alloc::format;
     use alloc::string::ToString;
 
     use super::*;
@@ -171,6 +219,7 @@ pub(super) mod tests {
             reason: format!("{name} is broken"),
             since: 1_000 - id as i64,
             failures: 3,
+            has_state: false,
         }
     }
 

@@ -7,14 +7,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::failing::{Failure, Kind, by_work, summary};
+use super::failing::{Failure, Kind, by_work, count, describe, plural, shorten, summary};
+use super::{Advice, HealthError, unreadable};
 use crate::activity::UNOWNED_ADVICE;
 
 /// Maximum number of names or failures that one problem lists. The tables have the rest.
 const EXAMPLES: usize = 3;
-
-/// Maximum length of a listed name, in characters.
-const NAME_CHARS: usize = 80;
 
 /// The usage from which the store is nearly full, in percent.
 const STORE_WARNING: usize = 80;
@@ -24,12 +22,14 @@ const STORE_WARNING: usize = 80;
 pub struct Facts {
     /// This node.
     pub node: String,
+    /// Whether it has left its cluster, and so knows nothing current about it.
+    pub has_left: bool,
     /// The reasons why `/health` fails.
-    pub unhealthy: Vec<String>,
+    pub unhealthy: Vec<Trouble>,
     /// The reason why `/ready` fails.
-    pub not_ready: Option<String>,
-    /// Why singletons, locks and writes are unavailable, and the remedy.
-    pub unavailable: Option<String>,
+    pub not_ready: Option<Trouble>,
+    /// Why singletons, locks and writes are unavailable.
+    pub unavailable: Option<Advice>,
     /// Whether a leader is known.
     pub has_leader: bool,
     /// `None` if this node does not know the voters.
@@ -60,6 +60,49 @@ pub struct Facts {
     pub store: Option<(usize, usize)>,
 }
 
+/// A reason why a check fails.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Trouble {
+    /// What it is about.
+    pub topic: Topic,
+    /// Its line in the check's response.
+    pub text: String,
+}
+
+/// What a failed check is about, which decides whether another problem already reports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Topic {
+    /// Too many voters are down.
+    NoQuorum,
+    /// There is no leader.
+    NoLeader,
+    /// A stored state or a state machine.
+    Work,
+    /// Anything else.
+    Other,
+}
+
+impl Topic {
+    /// Returns the topic of an error.
+    pub const fn of(error: HealthError) -> Self {
+        match error {
+            HealthError::NoQuorum => Self::NoQuorum,
+            HealthError::NoLeader | HealthError::Minority => Self::NoLeader,
+            HealthError::UnreadableState(_) | HealthError::MachineDown(_) => Self::Work,
+            _ => Self::Other,
+        }
+    }
+}
+
+impl From<HealthError> for Trouble {
+    fn from(error: HealthError) -> Self {
+        Self {
+            topic: Topic::of(error),
+            text: format!("this node {error}"),
+        }
+    }
+}
+
 /// The fields of a [`Quorum`](crate::raft::group::Quorum).
 #[derive(Debug, Default)]
 #[allow(missing_docs)]
@@ -81,8 +124,8 @@ pub struct Problem {
     pub title: String,
     /// What is affected, each with its error if it has one. Contains the application's text.
     pub details: Vec<(String, Option<String>)>,
-    /// Sentences that explain the problem and give its remedy. Commands are in backticks.
-    pub advice: Vec<String>,
+    /// Its cause, remedy and command.
+    pub advice: Advice,
 }
 
 impl Problem {
@@ -91,7 +134,7 @@ impl Problem {
             is_error: true,
             title: title.into(),
             details: Vec::new(),
-            advice: Vec::new(),
+            advice: Advice::default(),
         }
     }
 
@@ -130,35 +173,35 @@ impl Problem {
         self.with_details(errors.map(|(subject, error)| (subject, Some(summary(error)))))
     }
 
-    fn advising(mut self, text: &str) -> Self {
-        let sentences = text.split(". ").map(|sentence| format!("{sentence}."));
-        self.advice.extend(sentences);
+    fn because(mut self, cause: impl Into<String>) -> Self {
+        let mut cause = cause.into();
+        (cause.get_mut(..1).into_iter()).for_each(str::make_ascii_uppercase);
+        self.advice.cause = Some(cause);
         self
     }
 
-    /// A check's failure is a phrase that follows the node, apart from a few whole sentences.
-    fn explaining(self, failure: &str) -> Self {
-        match ["no ", "these ", "a "]
-            .iter()
-            .any(|it| failure.starts_with(it))
-        {
-            true => self.advising(&(failure[..1].to_uppercase() + &failure[1..])),
-            false => self.advising(&format!("This node {failure}")),
-        }
+    fn advising(mut self, remedy: impl Into<String>) -> Self {
+        self.advice.remedy = Some(remedy.into());
+        self
     }
 }
 
 /// Returns the problems of a node that is in no cluster.
-pub fn without_cluster(not_ready: Option<&str>) -> Vec<Problem> {
-    let none = Problem::warning("No cluster").advising("This node is not a member of a cluster");
-    let not_ready = not_ready.map(|reason| Problem::warning("Not ready").explaining(reason));
+pub fn without_cluster(not_ready: Option<Trouble>) -> Vec<Problem> {
+    let none = Problem::warning("No cluster").because("This node is not a member of a cluster");
+    let not_ready = not_ready.map(|it| Problem::warning("Not ready").because(it.text));
     [none].into_iter().chain(not_ready).collect()
 }
 
 impl Facts {
     /// Returns all problems, the most serious first.
     pub fn problems(&self) -> Vec<Problem> {
+        if self.has_left {
+            return [Problem::warning("Shutting down").because("This node has left its cluster")]
+                .into();
+        }
         let mut all = Vec::from_iter(self.raft());
+        all.extend(unreadable::problems(&self.failing, &self.node));
         all.extend(self.failing_work());
         all.extend(self.stopped_machines());
         all.extend(self.unowned_work());
@@ -184,7 +227,7 @@ impl Facts {
     fn is_quorum_lost(&self) -> bool {
         match &self.voters {
             Some(voters) => voters.alive < voters.needed,
-            None => (self.unhealthy.iter()).any(|it| it.starts_with("sees no quorum")),
+            None => (self.unhealthy.iter()).any(|it| it.topic == Topic::NoQuorum),
         }
     }
 
@@ -196,47 +239,38 @@ impl Facts {
             false if self.has_leader || self.voters.is_none() => return None,
             _ => Problem::warning("No leader"),
         };
-        Some(match &self.unavailable {
-            Some(reason) => problem.advising(&format!(
-                "Singletons, locks and writes are unavailable: {reason}"
-            )),
-            None => problem,
-        })
+        let mut advice = self.unavailable.clone().unwrap_or_default();
+        advice.cause = (advice.cause)
+            .map(|cause| format!("Singletons, locks and writes are unavailable: {cause}"));
+        Some(Problem { advice, ..problem })
     }
 
     fn failing_work(&self) -> Vec<Problem> {
-        let groups = by_work(&self.failing);
-        let nouns = [
-            (Kind::Singleton, "singleton", "singletons"),
-            (Kind::Pool, "pool worker", "pool workers"),
-            (Kind::Ring, "ring partition", "ring partitions"),
-            (Kind::Child, "child", "children"),
-        ];
-        // The same work may fail on several nodes.
-        let count = |group: &[&Failure]| BTreeSet::from_iter(group.iter().map(|it| &it.id)).len();
-        let describe = |group: &[&Failure]| {
-            let name = shorten(&group[0].name);
-            match (group[0].id.as_deref().map(shorten), count(group)) {
-                (None, _) => name,
-                (Some(id), 1) => format!("{id} in {name}"),
-                (Some(id), count) => format!("{count} in {name}, such as {id}"),
-            }
-        };
-        let problem = |(kind, one, many)| {
+        let groups = by_work(self.failing.iter().filter(|it| !it.has_state));
+        let problem = |kind: Kind| {
             let own = || groups.values().filter(move |group| group[0].kind == kind);
             let total = own().map(|group| count(group)).sum();
             let errors = own().map(|group| (describe(group), group[0].reason.as_str()));
-            let title = format!("{} failing", plural(total, one, many));
+            let title = format!("{} failing", kind.count(total));
             (total > 0).then(|| Problem::error(title).with_errors(errors))
         };
-        nouns.into_iter().filter_map(problem).collect()
+        let kinds = [Kind::Singleton, Kind::Pool, Kind::Ring, Kind::Child];
+        kinds.into_iter().filter_map(problem).collect()
     }
 
+    /// This node knows of its own replicas before it lists them as failing.
     fn stopped_machines(&self) -> Option<Problem> {
-        let count = plural(self.machines.len(), "state machine", "state machines");
-        let errors = (self.machines.iter()).map(|(name, error)| (shorten(name), error.as_str()));
-        (!self.machines.is_empty()).then(|| {
-            (Problem::error(format!("{count} failing")).with_errors(errors))
+        let own = (self.machines.iter()).map(|(name, error)| (name, &self.node, error));
+        let is_remote = |it: &&Failure| it.kind == Kind::StateMachine && it.node != self.node;
+        let remote =
+            (self.failing.iter().filter(is_remote)).map(|it| (&it.name, &it.node, &it.reason));
+        let replicas = BTreeSet::from_iter(own.chain(remote));
+        let count = BTreeSet::from_iter(replicas.iter().map(|(name, ..)| name)).len();
+        let errors = (replicas.iter())
+            .map(|(name, node, error)| (format!("{} on {node}", shorten(name)), error.as_str()));
+        (count > 0).then(|| {
+            Problem::error(format!("{} failing", Kind::StateMachine.count(count)))
+                .with_errors(errors)
                 .advising("See \"A halted state machine\" in the Recovery guide")
         })
     }
@@ -250,25 +284,23 @@ impl Facts {
             let stored = plural(children, "stored child runs", "stored children run");
             *text += &format!(": {stored} nowhere");
         }
-        Some(problem.advising(&format!(
+        Some(problem.advising(format!(
             "Unless a failover is under way, start {UNOWNED_ADVICE}"
         )))
     }
 
     fn checks(&self) -> Vec<Problem> {
         let is_leaderless = self.is_quorum_lost() || self.is_outdated();
-        let is_news = |failure: &&str| {
-            let repeats_machines =
-                !self.machines.is_empty() && failure.starts_with("has a state m");
-            !(repeats_machines || is_leaderless && failure.contains("no leader"))
+        let is_news = |trouble: &&Trouble| match trouble.topic {
+            Topic::NoQuorum | Topic::NoLeader => !is_leaderless,
+            Topic::Work => false,
+            Topic::Other => true,
         };
-        let failures = self.unhealthy.iter().map(String::as_str).filter(is_news);
-        // The second line repeats `unavailable`.
-        let not_ready = self.not_ready.as_deref().and_then(|it| it.lines().next());
+        let unhealthy = self.unhealthy.iter().filter(is_news);
         let not_ready =
-            not_ready.filter(|it| is_news(it) && !self.unhealthy.iter().any(|x| x == it));
-        (failures.map(|failure| Problem::error("Unhealthy").explaining(failure)))
-            .chain(not_ready.map(|reason| Problem::warning("Not ready").explaining(reason)))
+            (self.not_ready.iter().filter(is_news)).filter(|it| !self.unhealthy.contains(it));
+        (unhealthy.map(|it| Problem::error("Unhealthy").because(&it.text)))
+            .chain(not_ready.map(|it| Problem::warning("Not ready").because(&it.text)))
             .collect()
     }
 
@@ -282,10 +314,13 @@ impl Facts {
     fn outdated_peers(&self) -> Option<Problem> {
         let count = plural(self.outdated.len(), "node needs", "nodes need");
         (!self.outdated.is_empty() && !self.is_outdated()).then(|| {
-            Problem::warning(format!("{count} a reset")).naming(&self.outdated).advising(
-                "Such a node has the data of the Raft group that this one was forced from. Unless \
-                 it joins within seconds, reset it: see \"Resetting a node\" in the Recovery guide",
-            )
+            Problem::warning(format!("{count} a reset"))
+                .naming(&self.outdated)
+                .because("Such a node has the data of the Raft group that this one was forced from")
+                .advising(
+                    "Unless it joins within seconds, reset it: see \"Resetting a node\" in the \
+                     Recovery guide",
+                )
         })
     }
 
@@ -307,7 +342,7 @@ impl Facts {
         let title = format!("{} down", plural(links.len(), "link", "links"));
         (!links.is_empty()).then(|| {
             (Problem::warning(title).with_subjects(links))
-                .advising("Other members reach both ends, but names and groups need a direct link")
+                .because("Other members reach both ends, but names and groups need a direct link")
                 .advising("Check the network between the two nodes")
         })
     }
@@ -320,7 +355,10 @@ impl Facts {
         let usage = (self.store).map(|(bytes, limit)| bytes.saturating_mul(100) / limit.max(1));
         let store = usage.filter(|usage| *usage >= STORE_WARNING).map(|usage| {
             Problem::warning(format!("Store {usage}% full"))
-                .advising("Writes fail once it is full. Delete unused keys")
+                .because("Writes fail once it is full")
+                .advising(
+                    "Delete unused keys, and discard the states of rings that you have removed",
+                )
         });
         let suspects = (!self.suspects.is_empty()).then(|| {
             let count = plural(self.suspects.len(), "member", "members");
@@ -348,7 +386,7 @@ impl Voters {
         };
         (!self.lost.is_empty()).then(|| {
             (Problem::warning(format!("{count} restarted without data")).naming(&self.lost))
-                .advising("A node that has lost its data does not vote, although it is alive")
+                .because("A node that has lost its data does not vote, although it is alive")
                 .advising(remedy)
         })
     }
@@ -371,28 +409,17 @@ impl Voters {
             let is_down = |node: &&String| !alive.contains(node) && !self.lost.contains(node);
             let title = format!("Degraded: {} down", plural(missing, "voter", "voters"));
             let down = Vec::from_iter(self.voters.iter().filter(is_down));
-            let problem = Problem::warning(title).naming(&down).advising(&margin);
+            let problem = Problem::warning(title).naming(&down).because(margin);
             return Some(problem.advising(
                 "Bring the voters back, or repair the network, before you stop another one",
             ));
         }
         (count < expected).then(|| {
-            (Problem::warning(format!("Degraded: {count} of {expected} voters")).advising(&margin))
+            (Problem::warning(format!("Degraded: {count} of {expected} voters")).because(margin))
                 .advising(
                     "Start another node that may vote. With `voters:`, also add it as a voter",
                 )
         })
-    }
-}
-
-fn plural(count: usize, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { many })
-}
-
-fn shorten(name: &str) -> String {
-    match name.char_indices().nth(NAME_CHARS) {
-        Some((end, _)) => format!("{}…", &name[..end]),
-        None => name.into(),
     }
 }
 
@@ -438,7 +465,7 @@ mod tests {
         ] {
             assert_eq!(titles(&facts), expected);
         }
-        let advice = &cluster(2, 2, 3).problems()[0].advice;
+        let advice = cluster(2, 2, 3).problems()[0].advice.lines();
         assert_eq!(advice[0], "No further voter may fail.");
     }
 
@@ -448,6 +475,7 @@ mod tests {
         facts.failing = Vec::from_iter((0..256).map(|id| failure(Kind::Ring, "carts", id)));
         facts.failing.push(failure(Kind::Child, "games", 7));
         facts.machines.push(("bank".into(), "badarith".into()));
+        facts.failing.push(failure(Kind::StateMachine, "bank", 1));
         let problems = facts.problems();
         let rows = problems.iter().map(|it| {
             let (subject, reason) = &it.details[0];
@@ -462,10 +490,37 @@ mod tests {
                     Some("carts is broken")
                 ),
                 ("1 child failing", "7 in games", Some("games is broken")),
-                ("1 state machine failing", "bank", Some("badarith")),
+                ("1 state machine failing", "bank on n0@h", Some("badarith")),
                 ("Degraded: 1 voter down", "n2@h", None),
             ]
         );
+    }
+
+    #[test]
+    fn failed_check_is_not_repeated_beside_its_cause() {
+        let mut facts = cluster(3, 1, 3);
+        facts.unhealthy = vec![HealthError::Minority.into(), HealthError::Overloaded.into()];
+        facts.not_ready = Some(HealthError::Overloaded.into());
+        assert_eq!(titles(&facts), ["Quorum lost", "Unhealthy"]);
+        facts.has_left = true;
+        assert_eq!(titles(&facts), ["Shutting down"]);
+    }
+
+    #[test]
+    fn unreadable_states_get_their_reason_and_one_command() {
+        let mut facts = cluster(3, 3, 3);
+        facts.failing = Vec::from_iter((0..8).map(|id| failure(Kind::Ring, "\"carts\"", id)));
+        facts.failing.iter_mut().for_each(|it| it.has_state = true);
+        let [problem] = &facts.problems()[..] else {
+            panic!("{facts:?}");
+        };
+        assert_eq!(
+            problem.title,
+            "8 ring partitions failing with their stored states"
+        );
+        let advice = problem.advice.lines();
+        assert!(advice[0].contains("is broken"), "{advice:?}");
+        assert_eq!(advice[2], "tiebeam discard n0@h carts --all");
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub(crate) const STABLE_RUN: Duration = Duration::from_secs(5);
 
 /// How long a report outlasts the time at which the work was due to start here. It may run on
 /// another node, which reports its own failures.
-const REPORT_PERIOD: Duration = Duration::from_secs(15);
+pub(crate) const REPORT_PERIOD: Duration = Duration::from_secs(15);
 
 /// How long failures are remembered while the work is elsewhere. It may visit all other nodes, and
 /// wait for the longest backoff, before it returns.

@@ -3,11 +3,13 @@
 
 use rustler::{Binary, NifMap, NifUnitEnum};
 use tiebeam_core::health::failing::{self, Failure, Kind, printable};
-use tiebeam_core::health::problems::{Facts, Problem, Voters};
+use tiebeam_core::health::problems::{Facts, Problem, Topic, Trouble, Voters};
+use tiebeam_core::health::{Advice, unreadable};
 
 use crate::mirror::mirror;
 
-mirror!(KindTerm, Kind: Singleton, Pool, Ring, Child);
+mirror!(KindTerm, Kind: Singleton, Pool, Ring, Child, StateMachine);
+mirror!(TopicTerm, Topic: NoQuorum, NoLeader, Work, Other);
 
 /// An application's text, which may not be UTF-8.
 struct Text(String);
@@ -33,6 +35,7 @@ struct FailureTerm {
     reason: Text,
     since: i64,
     failures: i64,
+    has_state: bool,
 }
 
 impl From<FailureTerm> for Failure {
@@ -45,6 +48,7 @@ impl From<FailureTerm> for Failure {
             reason: term.reason.0,
             since: term.since,
             failures: term.failures,
+            has_state: term.has_state,
         }
     }
 }
@@ -57,6 +61,7 @@ impl From<Failure> for FailureTerm {
                 Kind::Pool => KindTerm::Pool,
                 Kind::Ring => KindTerm::Ring,
                 Kind::Child => KindTerm::Child,
+                Kind::StateMachine => KindTerm::StateMachine,
             },
             name: Text(failure.name),
             id: failure.id.map(Text),
@@ -64,6 +69,7 @@ impl From<Failure> for FailureTerm {
             reason: Text(failure.reason),
             since: failure.since,
             failures: failure.failures,
+            has_state: failure.has_state,
         }
     }
 }
@@ -79,11 +85,44 @@ struct VotersTerm {
 }
 
 #[derive(NifMap)]
+pub(super) struct AdviceTerm {
+    cause: Option<String>,
+    remedy: Option<String>,
+    command: Option<String>,
+}
+
+impl From<Advice> for AdviceTerm {
+    fn from(advice: Advice) -> Self {
+        Self {
+            cause: advice.cause,
+            remedy: advice.remedy,
+            command: advice.command,
+        }
+    }
+}
+
+#[derive(NifMap)]
+struct TroubleTerm {
+    topic: TopicTerm,
+    line: Text,
+}
+
+impl From<TroubleTerm> for Trouble {
+    fn from(term: TroubleTerm) -> Self {
+        Self {
+            topic: term.topic.into(),
+            text: term.line.0,
+        }
+    }
+}
+
+#[derive(NifMap)]
 struct FactsTerm {
     node: String,
-    unhealthy: Vec<Text>,
-    not_ready: Option<Text>,
-    unavailable: Option<String>,
+    has_left: bool,
+    unhealthy: Vec<TroubleTerm>,
+    not_ready: Option<TroubleTerm>,
+    unavailable: Option<AdviceTerm>,
     has_leader: bool,
     voters: Option<VotersTerm>,
     outdated: Vec<String>,
@@ -118,6 +157,9 @@ struct ProblemTerm {
     title: String,
     details: Vec<Detail>,
     advice: Vec<String>,
+    cause: Option<String>,
+    remedy: Option<String>,
+    command: Option<String>,
 }
 
 impl From<Problem> for ProblemTerm {
@@ -130,7 +172,10 @@ impl From<Problem> for ProblemTerm {
             },
             title: problem.title,
             details: problem.details.into_iter().map(detail).collect(),
-            advice: problem.advice,
+            advice: problem.advice.lines(),
+            cause: problem.advice.cause,
+            remedy: problem.advice.remedy,
+            command: problem.advice.command,
         }
     }
 }
@@ -141,9 +186,14 @@ fn status_problems(term: FactsTerm) -> Vec<ProblemTerm> {
     let machines = term.machines.into_iter();
     let facts = Facts {
         node: term.node,
-        unhealthy: term.unhealthy.into_iter().map(|text| text.0).collect(),
-        not_ready: term.not_ready.map(|text| text.0),
-        unavailable: term.unavailable,
+        has_left: term.has_left,
+        unhealthy: term.unhealthy.into_iter().map(Trouble::from).collect(),
+        not_ready: term.not_ready.map(Trouble::from),
+        unavailable: term.unavailable.map(|advice| Advice {
+            cause: advice.cause,
+            remedy: advice.remedy,
+            command: advice.command,
+        }),
         has_leader: term.has_leader,
         voters: term.voters.map(|quorum| Voters {
             voters: quorum.voters,
@@ -167,6 +217,12 @@ fn status_problems(term: FactsTerm) -> Vec<ProblemTerm> {
         store: term.store,
     };
     facts.problems().into_iter().map(Into::into).collect()
+}
+
+/// `unreadable_states(failures, node) :: [reason]`
+#[rustler::nif(schedule = "DirtyCpu")]
+fn unreadable_states(failures: Vec<FailureTerm>, node: String) -> Vec<String> {
+    unreadable::reasons(&Vec::from_iter(failures.into_iter().map(Into::into)), &node)
 }
 
 type RowTerm = (FailureTerm, Option<(usize, usize)>);

@@ -17,7 +17,7 @@ use tiebeam_wire::elixir::inspect;
 
 use super::membership::ClusterHandle;
 
-pub(super) use failing::{count as count_failing, has_missing_code, unreadable_state};
+pub(super) use failing::{count as count_failing, has_missing_code, unreadable};
 pub(super) use inventory::owners;
 pub(crate) use machines::MachineStatus;
 pub(super) use machines::{MachineRow, read as read_machines};
@@ -38,8 +38,8 @@ const MAX_ROWS: usize = 200;
 /// Scope of dynamic supervisor children, which are named `{Supervisor, Id}`.
 const CHILDREN_SCOPE: &str = "tiebeam_children";
 
-/// Scope of failing work. A child has the same name, and the slot of a singleton, a pool or a ring
-/// is `{Kind, Name, Slot, Node}`. The metadata is
+/// Scope of failing work. A child has the same name, and the slot of a singleton, a pool, a ring
+/// or a state machine is `{Kind, Name, Slot, Node}`. The metadata is
 /// `#{reason => Text, since => UnixMilliseconds, failures => Count, missing_code => Boolean}`.
 pub(crate) const FAILING_SCOPE: &str = "tiebeam_failing";
 

@@ -18,7 +18,8 @@ pub struct FailingChild {
     /// The node that retries it.
     pub node: NodeName,
     /// The reason for its latest failure, truncated to 500 bytes. If it fails to start with its
-    /// stored state, the text names the command that [discards](DynamicSupervisor::discard_state) it.
+    /// stored state, the text says that this is kept until it is
+    /// [discarded](DynamicSupervisor::discard_state).
     pub reason: String,
 }
 

@@ -394,7 +394,7 @@ impl Driver {
                 }
                 let mut reason = reason_text(reason.unwrap_or(&Term::atom("unknown")));
                 if is_unreadable {
-                    reason.push_str("; its state is kept until `tiebeam discard NODE NAME ID`");
+                    reason.push_str("; its stored state is kept until it is discarded");
                 }
                 entry.set_stored_state(is_unreadable);
                 return entry.record(reason, failures, missing_code);

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::unresponsive::claim_name;
 use super::world::World;
 use super::{cluster, exchange, name, step};
+use crate::health::HealthError;
 use crate::{Activity, CallId, Cluster, Command, Config, Diagnostic, Event, Instant, Kind};
 
 const NODES: [&str; 3] = ["a@h", "b@h", "c@h"];
@@ -40,6 +41,27 @@ fn start_and_leave_log_no_warning() {
     assert_eq!(lines(&mut world, "a@h", "member"), expected);
     for node in NODES {
         assert!(!world.node(node).activity.iter().any(Activity::is_warning));
+    }
+}
+
+#[test]
+fn voter_or_learner_that_leaves_reports_no_lost_quorum() {
+    for node in ["a@h", "b@h", "c@h", "learner@h"] {
+        let mut world = three_voters();
+        world.start("learner@h", 3, &NODES);
+        world.await_ready(&["learner@h"]);
+        let (call, command) = (CallId(1), Command::Leave);
+        world.send(node, Event::Asked { call, command });
+        for _ in 0..200 {
+            world.run(5);
+            let view = world.cluster(node).view();
+            let health = view.observation().check_health();
+            assert!(
+                matches!(health, Ok(()) | Err(HealthError::ShuttingDown)),
+                "{health:?}"
+            );
+            assert!(view.quorum().is_none_or(|it| it.alive >= it.needed));
+        }
     }
 }
 

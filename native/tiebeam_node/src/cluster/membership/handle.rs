@@ -128,7 +128,8 @@ pub(in crate::cluster) struct CoreStatus {
     pub(in crate::cluster) group: Option<Condition>,
     observation: Observation,
     quorum: Option<Quorum>,
-    unavailable_reason: Option<String>,
+    pub(in crate::cluster) unavailable: Option<tiebeam_core::health::Advice>,
+    pub(in crate::cluster) orphaned_failures: Arc<[tiebeam_core::registry::Entry]>,
     witness: Option<WitnessStatus>,
     store_bytes: Option<usize>,
     unreached: Vec<NodeName>,
@@ -147,7 +148,8 @@ impl CoreStatus {
             group: view.group(),
             observation: view.observation(),
             quorum: view.quorum(),
-            unavailable_reason: view.unavailable_reason(),
+            unavailable: view.unavailable_advice(),
+            orphaned_failures: view.orphaned_failures(),
             witness: view.witness(),
             store_bytes: view.store_bytes(),
             unreached: view.unreached().cloned().collect(),
@@ -245,7 +247,7 @@ impl ClusterHandle {
     /// Explains to an operator why singletons, locks and writes are unavailable on this node.
     /// Returns `None` if they are available, or if no voters are configured. Does not block.
     pub fn unavailable_reason(&self) -> Option<String> {
-        self.status.get().unavailable_reason
+        self.status.get().unavailable.map(|it| it.to_string())
     }
 
     /// How long the driver's next step has been overdue. This node's view is at least that old.

@@ -2,11 +2,12 @@
 
 use std::sync::{Arc, Weak};
 
+use tiebeam_core::health::unreadable::reasons;
 use tiebeam_core::health::{HealthError, Observation, WorkNames};
 use tiebeam_core::raft::group::{Condition, Phase, Stopped};
 
 use super::ClusterHandle;
-use crate::cluster::status::{failing_machines, has_missing_code, unreadable_state};
+use crate::cluster::status::{failing_machines, has_missing_code, unreadable};
 use crate::node::Node;
 use crate::util::sync::Mutex;
 
@@ -77,12 +78,24 @@ impl ClusterHandle {
         let mut troubles = observation.troubles();
         troubles.extend(self.node().check_health().err());
         troubles.extend(outages.poisoned.names().map(HealthError::Poisoned));
-        troubles.extend(unreadable_state(self).map(|it| HealthError::unreadable_state(&it)));
+        let states = WorkNames::list(unreadable(self).iter().map(|it| it.name.as_str()));
+        troubles.extend(states.map(HealthError::UnreadableState));
         troubles.extend(outages.restarting.names().map(HealthError::WorkDown));
         let machines = failing_machines(self);
         let machines = WorkNames::list(machines.iter().map(|(name, _)| name.as_str()));
         troubles.extend(machines.map(HealthError::MachineDown));
         troubles
+    }
+
+    /// Returns the texts of these troubles. A [`HealthError`] has no room for a reason or a command.
+    pub(crate) fn explain(&self, troubles: &[HealthError]) -> Vec<String> {
+        let texts = |error: &HealthError| match error {
+            HealthError::UnreadableState(_) => {
+                reasons(&unreadable(self), self.node().name().as_str())
+            }
+            error => vec![error.to_string()],
+        };
+        troubles.iter().flat_map(texts).collect()
     }
 
     /// Fails the health check for work that waits to restart, until the result is dropped.

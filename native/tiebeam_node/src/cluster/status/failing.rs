@@ -1,4 +1,4 @@
-//! Reads the work that keeps failing on any node.
+//! Reads the work that keeps failing on any node, or did so on one that has just crashed.
 
 use serde::Serialize;
 use tiebeam_core::health::failing::{self, Failure, Kind, Row, printable};
@@ -29,7 +29,7 @@ pub(super) struct FailingRow {
 #[derive(Default)]
 pub(in crate::cluster) struct Counts {
     pub(in crate::cluster) children: usize,
-    /// Singletons, pool workers and ring partitions.
+    /// Singletons, pool workers, ring partitions and state machine replicas.
     pub(in crate::cluster) work: usize,
 }
 
@@ -52,39 +52,12 @@ pub(in crate::cluster) fn has_missing_code(cluster: &ClusterHandle) -> bool {
     is_missing
 }
 
-/// Returns the arguments of `tiebeam discard` for the first work that fails to start with its stored
-/// state: a partition of this node, or a child of any.
-pub(in crate::cluster) fn unreadable_state(cluster: &ClusterHandle) -> Option<String> {
-    let is_flagged = |meta: Term| Some(meta.as_map()?.get_atom("stored_state")?.is_atom("true"));
-    let mut names = Vec::new();
-    each(cluster, |name, node, meta| {
-        if is_flagged(term_of(meta)) == Some(true) {
-            names.push((term_of(name), node == cluster.node().name().as_str()));
-        }
-    });
-    let arguments = names
-        .iter()
-        .filter_map(|(name, is_local)| match name.as_tuple()? {
-            [name, id] => Some((argument(name), id.as_integer(), argument(id))),
-            [_, name, id, _] if *is_local => Some((argument(name), id.as_integer(), argument(id))),
-            _ => None,
-        });
-    arguments.min().map(|(name, _, id)| format!("{name} {id}"))
-}
-
-/// Writes a name or an ID for a shell.
-fn argument(term: &Term) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.:/-".contains(&byte);
-    let text = match term {
-        Term::Integer(number) => return number.to_string(),
-        Term::Atom(atom) => Some(atom.as_str()),
-        Term::Binary(text) => str::from_utf8(text.as_slice()).ok(),
-        _ => None,
-    };
-    match text.filter(|text| !text.is_empty() && text.bytes().all(is_plain)) {
-        Some(text) => text.to_owned(),
-        None => format!("'{}'", term.to_string().replace('\'', r"'\''")),
-    }
+/// Returns the work that fails to start with its stored state.
+pub(in crate::cluster) fn unreadable(cluster: &ClusterHandle) -> Vec<Failure> {
+    read(cluster)
+        .into_iter()
+        .filter(|it| it.has_state)
+        .collect()
 }
 
 pub(super) fn read(cluster: &ClusterHandle) -> Vec<Failure> {
@@ -124,14 +97,18 @@ fn each(cluster: &ClusterHandle, mut visit: impl FnMut(&[u8], &str, &[u8])) {
             visit(name, row.pid.node.as_str(), &row.meta);
         });
     }
+    for entry in cluster.core_status().orphaned_failures.iter() {
+        visit(entry.key.name(), entry.node.as_str(), &entry.meta);
+    }
 }
 
-fn parse(name: &Term, node: String, metadata: &Term) -> Option<Failure> {
+pub(super) fn parse(name: &Term, node: String, metadata: &Term) -> Option<Failure> {
     let (kind, name, id) = match name.as_tuple()? {
         [supervisor, id] => (Kind::Child, supervisor, Some(id)),
         [kind, name, slot, _] if kind.is_atom("ring") => (Kind::Ring, name, Some(slot)),
         [kind, name, _, _] if kind.is_atom("pool") => (Kind::Pool, name, None),
         [kind, name, _, _] if kind.is_atom("singleton") => (Kind::Singleton, name, None),
+        [kind, name, _, _] if kind.is_atom("state_machine") => (Kind::StateMachine, name, None),
         _ => return None,
     };
     let metadata = metadata.as_map()?;
@@ -145,5 +122,6 @@ fn parse(name: &Term, node: String, metadata: &Term) -> Option<Failure> {
         reason: printable(reason.as_slice()),
         since: number("since")?,
         failures: number("failures")?,
+        has_state: (metadata.get_atom("stored_state")).is_some_and(|it| it.is_atom("true")),
     })
 }

@@ -92,6 +92,12 @@ impl MachineStatus {
         }
     }
 
+    /// Returns why the replica needs an operator, and the number of its recent crashes.
+    pub(crate) fn current_failure(&self) -> Option<(String, u32)> {
+        let crashes = self.crashes.as_ref().map_or(0, |it| it.rule.failures);
+        Some((self.clone().current().failure?, crashes))
+    }
+
     /// Also counts it as a failure if the replica keeps crashing.
     fn current(mut self) -> Self {
         if let Some(mut crashes) = self.crashes.take() {

@@ -148,23 +148,31 @@ function showTile(id, value, note, style = "") {
 
 const STYLES = { error: "bad", warning: "warning" };
 
-const problem = (severity, title, ...advice) => ({ severity, title, details: [], advice });
+const problem = (severity, title, cause) => ({ severity, title, details: [], cause });
 
 const detailLine = ({ subject, reason }) =>
   element("p", "", ...(reason === null ? [subject] : [`${subject}: `, element("code", "", reason)]));
 
-// Formats a sentence of the node's advice, with `code`, and with warnings in bold.
-function adviceLine(sentence) {
-  const parts = sentence.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part));
-  return element("p", "", element(sentence.startsWith("Do not") ? "strong" : "span", "", ...parts));
+// Tiebeam's own text has its code in backticks.
+const markup = (text) =>
+  text.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part));
+
+// A load balancer may send the page's requests to a node of 0.3.0, which has only `advice`.
+function adviceLines({ cause, remedy, command, advice }) {
+  if (cause === undefined) return advice.map((line) => element("p", "", ...markup(line)));
+  return [
+    cause && element("p", "", `${cause}.`),
+    remedy && element("p", "", element("strong", "", ...markup(`${remedy}.`))),
+    command && element("p", "", element("code", "command", command)),
+  ].filter(Boolean);
 }
 
 function showProblems(problems) {
   at("troubles").hidden = problems.length === 0;
-  update("troubles", problems.map(({ severity, title, details, advice }) => element("li",
-    STYLES[severity],
-    element("b", "", title),
-    element("div", "", ...details.map(detailLine), ...advice.map(adviceLine)),
+  update("troubles", problems.map((shown) => element("li",
+    STYLES[shown.severity],
+    element("b", "", shown.title),
+    element("div", "", ...shown.details.map(detailLine), ...adviceLines(shown)),
   )));
 }
 
@@ -257,7 +265,7 @@ const unownedRow = ({ kind, name, partitions, children }) => row(
 
 function failingName({ kind, name, id, partitions }) {
   if (kind === "child") return nameCell(id, `child of ${name}`);
-  if (kind !== "ring") return nameCell(name, kind);
+  if (kind !== "ring") return nameCell(name, kind.replace("_", " "));
   return nameCell(name, id === null ? `${number(partitions)} ring partitions` : `ring partition ${id}`);
 }
 
@@ -466,7 +474,7 @@ function showStopped(text) {
   latest = { node: latest?.node, cluster: null };
   put("about", "");
   showCluster(latest);
-  showProblems(problems = [problem("error", "Cluster not running", `${capitalize(text)}.`)]);
+  showProblems(problems = [problem("error", "Cluster not running", capitalize(text))]);
 }
 
 const statusPoller = new Poller(STATUS_LIMITS, async (signal) => {

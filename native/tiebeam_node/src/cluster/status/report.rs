@@ -1,7 +1,7 @@
 //! The document at `/status`, which is also the reply to the request `status`.
 
 use serde::Serialize;
-use tiebeam_core::health::problems::{self, Facts, Voters};
+use tiebeam_core::health::problems::{self, Facts, Trouble, Voters};
 use tiebeam_core::raft::fsm::MAX_STORE_BYTES;
 use tiebeam_core::raft::group;
 use tiebeam_core::{Kind, Member, NodeName, Status as MemberStatus};
@@ -107,6 +107,8 @@ struct Health {
     trouble: Option<String>,
     /// All reasons why the node is unhealthy.
     troubles: Vec<String>,
+    #[serde(skip)]
+    errors: Vec<HealthError>,
 }
 
 #[derive(Debug, Serialize)]
@@ -131,10 +133,11 @@ impl Status {
         readiness: Result<(), HealthError>,
     ) -> Self {
         let waits = readiness.err().map(|error| error.to_string());
+        let not_ready = readiness.err().map(Trouble::from);
         let mut cluster = handle.map(Cluster::read);
         let problems = match handle.zip(cluster.as_mut()) {
-            Some((handle, cluster)) => cluster.finish(handle, waits.clone()).problems(),
-            None => problems::without_cluster(waits.as_deref()),
+            Some((handle, cluster)) => cluster.finish(handle, not_ready).problems(),
+            None => problems::without_cluster(not_ready),
         };
         Self {
             node: node.name().to_string(),
@@ -154,7 +157,8 @@ impl Cluster {
         // First, so that the rest is no older than this says.
         let overdue = cluster.overdue().as_millis() as u64;
         let health = cluster.health();
-        let troubles = Vec::from_iter(cluster.troubles().iter().map(ToString::to_string));
+        let errors = cluster.troubles();
+        let troubles = cluster.explain(&errors);
         let metrics = cluster.metrics();
         let leader = cluster.working_leader();
         let (voters, learners) = cluster.leader().composition();
@@ -195,6 +199,7 @@ impl Cluster {
                 minority: health.minority,
                 trouble: troubles.first().cloned(),
                 troubles,
+                errors,
             },
             metrics: Counters {
                 sent: metrics.sent,
@@ -213,18 +218,19 @@ impl Cluster {
     }
 
     /// Returns the facts for the problems, and truncates the lists.
-    fn finish(&mut self, cluster: &ClusterHandle, not_ready: Option<String>) -> Facts {
+    fn finish(&mut self, cluster: &ClusterHandle, not_ready: Option<Trouble>) -> Facts {
         let with_status = |status| {
             let members = self.members.iter().filter(|it| it.status == status);
             members.map(|it| it.node.clone()).collect()
         };
-        let core = cluster.core_status();
+        let (node, core) = (cluster.node().name().to_string(), cluster.core_status());
         let texts = |nodes: &[NodeName]| nodes.iter().map(ToString::to_string).collect();
         Facts {
-            node: cluster.node().name().to_string(),
-            unhealthy: self.health.troubles.clone(),
+            node: node.clone(),
+            has_left: (self.members.iter()).any(|it| it.node == node && it.status == "left"),
+            unhealthy: self.health.errors.iter().map(|it| (*it).into()).collect(),
             not_ready,
-            unavailable: self.unavailable.clone(),
+            unavailable: core.unavailable,
             has_leader: self.leader.is_some(),
             voters: self.quorum.as_ref().map(|quorum| Voters {
                 voters: quorum.voters.clone(),

@@ -180,7 +180,7 @@ async fn release_that_cannot_read_the_states_leaves_them() {
     let member = bad.restarts(0, Duration::from_millis(20)).start().unwrap();
     until("the failed check", || {
         let health = cluster.check_health();
-        health.is_err_and(|error| error.to_string().contains("discard NODE rollback"))
+        health.is_err_and(|error| error.to_string().contains(r#"stored state, in "rollback""#))
     })
     .await;
     let refusal = async |id: u32| match supervisor.discard_state(id).await {

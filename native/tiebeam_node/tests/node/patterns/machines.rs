@@ -573,12 +573,16 @@ async fn extended_unknown_command_halts_a_replica_until_the_next_snapshot() {
     })
     .await;
     assert!(cluster.check_ready().is_err());
+    // Other members read this entry.
+    let listed = || cluster.registry().scope("tiebeam_failing").count();
+    testing::eventually("the failing entry", async || listed() == 1).await;
 
     new.command(&Term::atom("clear")).await.unwrap();
     await_snapshot(&new, 2).await;
     assert_eq!(old.query(|state| state.done).await.unwrap(), 2);
     testing::eventually("the health", async || cluster.check_health().is_ok()).await;
     assert_eq!(cluster.check_serving(), Ok(()));
+    testing::eventually("the entry's removal", async || listed() == 0).await;
     assert_eq!(*old.pid(), pid);
     node.stop().await;
 }

@@ -101,10 +101,12 @@ fn key_of(ring: &Ring, partition: u32) -> u32 {
     key.unwrap()
 }
 
-async fn await_unreadable(cluster: &ClusterHandle, remedy: &str) {
-    let is_down = || match cluster.check_health() {
-        Err(error @ HealthError::UnreadableState(_)) => error.to_string().contains(remedy),
-        _ => false,
+async fn await_unreadable(cluster: &ClusterHandle, partition: u32) {
+    let name = format!(r#"{{ring,<<"counts">>,{partition},"#);
+    let is_down = || {
+        let failing = cluster.registry().scope("tiebeam_failing").names();
+        (failing.iter()).any(|it| it.to_term().to_string().starts_with(&name))
+            && matches!(cluster.check_health(), Err(HealthError::UnreadableState(_)))
     };
     eventually("the failed health check", || is_down().then_some(())).await;
 }
@@ -171,7 +173,7 @@ async fn unreadable_states_wait_for_the_rollback() {
 
     counter.0.is_unreadable.store(true, Relaxed);
     let member = ring.start(counter.clone()).unwrap();
-    await_unreadable(&cluster, "counts 0`").await;
+    await_unreadable(&cluster, 0).await;
     member.drain().await;
 
     ring.start(Counter::default()).unwrap();
@@ -230,7 +232,7 @@ async fn only_a_state_from_elixir_must_keep_its_fields() {
     let (node, cluster) = single_node().await;
     let state = Term::parse("#{total => 1, coupon => nil}").unwrap();
     let state = tiebeam_wire::value::to_vec(&state).unwrap();
-    let ring = cluster.ring("carts", 1).handoff().settle(Duration::ZERO);
+    let ring = cluster.ring("counts", 1).handoff().settle(Duration::ZERO);
     let serves = async |ring: &Ring| {
         let member = ring.start(Port).unwrap();
         ring.call::<_, ()>(0, &(), DEADLINE).await.unwrap();
@@ -249,7 +251,7 @@ async fn only_a_state_from_elixir_must_keep_its_fields() {
 
     put(BEAM_WRITE).await;
     let member = ring.start(Port).unwrap();
-    await_unreadable(&cluster, "carts 0`").await;
+    await_unreadable(&cluster, 0).await;
     member.drain().await;
     serves(&ring.allow_data_loss(true)).await;
     node.stop().await;
@@ -273,7 +275,7 @@ async fn any_node_discards_an_unreadable_state() {
     counter.0.is_unreadable.store(true, Relaxed);
     let member = owner.start(counter.clone()).unwrap();
     for partition in 0..PARTITIONS {
-        await_unreadable(&fixture.clusters[0], &format!("counts {partition}`")).await;
+        await_unreadable(&fixture.clusters[0], partition).await;
         if partition % 2 == 0 {
             operator.discard_state(partition).await.unwrap();
         } else {
@@ -300,7 +302,7 @@ async fn states_are_never_read_under_another_partition_count() {
 
     let (larger, counter) = (cluster.ring("counts", 8).handoff(), Counter::default());
     let member = larger.start(counter.clone()).unwrap();
-    await_unreadable(&cluster, "counts 0`").await;
+    await_unreadable(&cluster, 0).await;
     assert!(counter.0.counts.lock().unwrap().is_empty());
     member.drain().await;
 

@@ -8,6 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use crate::activity::{FORCE_ADVICE, SURVIVORS_WARNING};
+use crate::health::advice::{Advice, command};
 use crate::identity::NodeName;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::group::Group;
@@ -103,19 +104,21 @@ impl Member {
     }
 
     /// Explains why this node hears no leader. Names any voters that it lacks, and the remedy.
-    pub(crate) fn no_leader_reason(&self, cx: &Context) -> String {
-        let latest = self.latest_log(cx);
-        let latest = latest.map_or_else(String::new, |node| format!(". {node} has the latest log"));
+    pub(crate) fn no_leader_advice(&self, cx: &Context) -> Advice {
+        let survivor = self.latest_log(cx);
+        let latest =
+            survivor.map_or_else(String::new, |node| format!(". {node} has the latest log"));
         if !self.holds_log(cx) {
             return format!(
                 "no leader has sent this node the Raft log yet; if that lasts, the group may have \
                  no quorum. {SURVIVORS_WARNING}. `Tiebeam.Status.print` gives the command that \
                  forces a new group on the node with the last copy{latest}"
-            );
+            )
+            .into();
         }
         let is_in_pair = self.configuration().has_pair() && self.configuration().votes(cx.member);
         if self.sees_quorum(cx) || is_in_pair && self.allows_takeover(cx) {
-            return Condition::Leaderless.to_string();
+            return Condition::Leaderless.to_string().into();
         }
         let (absent, lost) = (self.absent_voters(cx), self.lost_voters(cx));
         let remedy = match lost.len() {
@@ -128,10 +131,14 @@ impl Member {
                 list(&lost)
             ),
         };
-        format!(
-            "the Raft group has no quorum without these voters: {}; {remedy}. \
-             {SURVIVORS_WARNING}. {FORCE_ADVICE}{latest}",
-            list(&absent)
-        )
+        let survivor = survivor.unwrap_or(&cx.node).as_str();
+        Advice {
+            cause: Some(format!(
+                "the Raft group has no quorum without these voters: {}; {remedy}{latest}",
+                list(&absent)
+            )),
+            remedy: Some(format!("{SURVIVORS_WARNING}. {FORCE_ADVICE}")),
+            command: Some(command(&["voters", survivor, "--force-new-cluster"])),
+        }
     }
 }

@@ -14,8 +14,9 @@
 
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 
+use crate::health::Advice;
 use crate::identity::NodeName;
 use crate::raft::engine::entry::MemberId;
 use crate::raft::engine::mutation::Mutation;
@@ -108,10 +109,10 @@ impl Group {
 
     /// Explains why claims and writes are unavailable on this node. `None` if they are available,
     /// or if only the cluster knows what delays the bootstrap.
-    pub(crate) fn unavailable_reason(&self) -> Option<String> {
+    pub(crate) fn unavailable_advice(&self) -> Option<Advice> {
         let cx = &self.cx;
         if let State::Yielded(yielded) = &self.state {
-            return Some(yielded.diagnostic().to_string());
+            return Some(yielded.diagnostic().advice(&cx.node));
         }
         if let Some(node) = self.state.member().and_then(|me| me.replacement(cx)) {
             return Some(format!(
@@ -119,26 +120,36 @@ impl Group {
                  group had lost its quorum. Reset this node: export any keys that you need, and \
                  restart this node with an empty data directory. See \"Resetting a node\" in the \
                  Recovery guide"
-            ));
+            ).into());
         }
         if let Some(stranded) = self.state.member().and_then(|me| me.stranded(cx)) {
-            return Some(stranded.to_string());
+            return Some(stranded.advice(&cx.node));
         }
         if let Some(reason) = self.obstacle_reason() {
-            return Some(reason);
+            return Some(reason.into());
         }
         if let Some(reason) = cx.too_old_reason().filter(|_| !self.hears_leader()) {
-            return Some(reason);
+            return Some(reason.into());
         }
         match (self.condition(), self.state.member()) {
             (Condition::Led | Condition::Foreign(_), Some(me)) if me.hears_leader(cx) => None,
-            (Condition::Led | Condition::Leaderless, me) => me.map(|me| me.no_leader_reason(cx)),
+            (Condition::Led | Condition::Leaderless, me) => me.map(|me| me.no_leader_advice(cx)),
             (condition @ Condition::Unfounded(_), _) => Some(format!(
                 "{condition}; each voter must be running, connected, and configured with the same \
                  voters"
-            )),
-            (condition, _) => Some(condition.to_string()),
+            ).into()),
+            (condition, _) => Some(condition.to_string().into()),
         }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn unavailable_reason(&self) -> Option<alloc::string::String> {
+        self.unavailable_advice().map(|advice| advice.to_string())
+    }
+
+    /// How long a crashed node's claims last, if it has this node's settings.
+    pub(crate) fn session_ttl(&self) -> crate::Duration {
+        self.cx.timing.session
     }
 
     /// Reports the readiness when it changed.

@@ -57,7 +57,9 @@ fn only_the_survivor_with_the_latest_log_is_advised_and_forced() {
             assert_eq!(latest_log(&mut net, name), [node(current)]);
             let status = net.group(name).unavailable_reason().unwrap();
             assert!(
-                status.ends_with(&format!("{current}@h has the latest log")),
+                status.contains(&format!("{current}@h has the latest log"))
+                    && status
+                        .ends_with(&format!("`tiebeam voters {current}@h --force-new-cluster`")),
                 "{status}"
             );
         }
