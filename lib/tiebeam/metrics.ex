@@ -100,7 +100,7 @@ defmodule Tiebeam.Metrics do
       ),
       gauge(
         "failing_work",
-        "Number of singletons, pool workers and ring partitions in the cluster that keep failing",
+        "Number of failing singletons, pool workers, ring partitions and state machines",
         length(failing_work)
       ),
       gauge(

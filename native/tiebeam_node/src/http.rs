@@ -76,7 +76,7 @@ impl Endpoints {
     }
 
     /// Returns the routes `/serving`, `/health`, `/ready` and `/metrics`. They accept any method,
-    /// such as HAProxy's default, `OPTIONS`. `/health` can contain the exit reason of a failed start.
+    /// such as HAProxy's default, `OPTIONS`. `/health` can contain exit reasons.
     pub fn probes<S>(&self) -> Router<S> {
         self.serving()
             .route("/health", any(health))

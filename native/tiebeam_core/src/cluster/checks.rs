@@ -223,7 +223,7 @@ impl View<'_> {
         self.activity.absences.unlinked()
     }
 
-    /// The entries of failing work whose nodes have just crashed. That work still counts as failing.
+    /// The entries of failing work whose nodes have just crashed, which still count.
     pub fn orphaned_failures(&self) -> Arc<[Entry]> {
         self.activity.failures.orphans()
     }

@@ -87,7 +87,7 @@ impl ClusterHandle {
         troubles
     }
 
-    /// Returns the texts of these troubles. A [`HealthError`] has no room for a reason or a command.
+    /// Returns the texts of these troubles. A [`HealthError`] has no room for a command.
     pub(crate) fn explain(&self, troubles: &[HealthError]) -> Vec<String> {
         let texts = |error: &HealthError| match error {
             HealthError::UnreadableState(_) => {

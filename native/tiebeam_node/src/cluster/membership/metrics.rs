@@ -110,7 +110,7 @@ impl Exposition {
         );
         self.gauge(
             "failing_work",
-            "Number of singletons, pool workers and ring partitions in the cluster that keep failing",
+            "Number of failing singletons, pool workers, ring partitions and state machines",
             failing.work as f64,
         );
         let help = "Number of rings, supervisors, pools and singletons that lack an owner";
