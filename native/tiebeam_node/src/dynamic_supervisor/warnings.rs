@@ -69,8 +69,8 @@ impl Cause {
             }
             Self::Unreadable => {
                 "failed to start children with their handoff states; keeping the states, and \
-                 failing the health check until a rollback, a fix, or a discard with the command in \
-                 the status"
+                 failing the health check until a rollback, a fix, or a discard with the command \
+                 in the status"
             }
             Self::Unanswered => "stopped children with unanswered calls, which fail",
             Self::ShutdownCutShort => {

@@ -317,7 +317,10 @@ fn empty_discovery_delays_a_lone_bootstrap() {
     assert_eq!(view.readiness(), Some(Readiness::Alone));
     assert_eq!(
         view.unavailable_reason(),
-        Some(format!("{:#}", Diagnostic::BootstrapUnlisted))
+        Some(format!(
+            "{:#}. Command: `tiebeam voters new@h --force-new-cluster`",
+            Diagnostic::BootstrapUnlisted
+        ))
     );
     world.run(100_000);
     assert!(!world.has_group("new@h"));
@@ -353,7 +356,10 @@ fn listing_without_this_node_is_no_evidence() {
         assert_eq!(view.readiness(), Some(Readiness::Founding), "{stale:?}");
         assert_eq!(
             view.unavailable_reason(),
-            Some(format!("{:#}", Diagnostic::BootstrapUnlisted))
+            Some(format!(
+                "{:#}. Command: `tiebeam voters new@h --force-new-cluster`",
+                Diagnostic::BootstrapUnlisted
+            ))
         );
 
         world.list("new@h", &["new@h"]);
