@@ -26,13 +26,13 @@ defmodule Integration.RecoveryTest do
 
   test "a BEAM node does not wait for a VM without Tiebeam's code" do
     cluster = [name: @cluster, expect: 1..3, join: [start_stock_node().node]]
-    new = start_node(children: [{Tiebeam, cluster}])
+    new = start_node(children: [{Tiebeam, [data_dir: Support.Scratch.dir()] ++ cluster}])
     soon(fn -> check(new, "ready") == 200 end)
   end
 
   test "a Rust node does not wait for a VM without Tiebeam's code" do
     stock = start_stock_node()
-    args = ["--expect", "1..3"]
+    args = ["--expect", "1..3", "--data-dir", Support.Scratch.dir()]
     new = start_rust_node(program: RustPeer.program(), join: [stock.node], args: args)
     leader = fn -> call(stock, :gen_server, :call, [{:tiebeam, new.node}, :leader]) end
     soon(fn -> match?({:ok, _node, _term}, leader.()) end)
