@@ -423,6 +423,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             }
             Reply::Rows(_) | Reply::Keys(_) => {}
         }
+        self.end_wait(request, matches!(reply, Reply::Done(_)));
         for withdrawal in &mut self.withdrawals {
             withdrawal.replied(self.now, request, &reply);
         }

@@ -4,9 +4,10 @@ use alloc::string::String;
 use alloc::vec;
 use core::fmt::Display;
 
-use super::Replica;
+use super::{Replica, TIMEOUT};
+use crate::raft::group::Read;
 use crate::state_machine::diagnostic::Diagnostic;
-use crate::state_machine::effect::Refusal;
+use crate::state_machine::effect::{Refusal, Request};
 use crate::state_machine::keys::Batch;
 use crate::state_machine::mutation::Mutation;
 use crate::state_machine::withdrawal::{Context, RETRY_DELAY, Withdrawal};
@@ -27,6 +28,9 @@ pub(super) struct Blocked {
     index: usize,
     reason: String,
     since: Instant,
+    /// The linearizable read after which the replica halts. Without it, a replica that has stalled
+    /// or is cut off would halt although the batch is already withdrawn.
+    read: Option<u64>,
 }
 
 impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
@@ -42,6 +46,7 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             index,
             reason: reason.clone(),
             since: self.now,
+            read: None,
         });
         if self.batches.may_withdraw(&batch.key)
             || self.mutations.contains(Mutation::WithdrawsForeign)
@@ -62,14 +67,18 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
             .is_some_and(|it| !self.has_run || it.since + RETRY_DELAY <= self.now)
     }
 
-    /// Refuses the requests that expire during a wait, and halts after a long one.
+    /// Refuses the requests that expire during a wait, and begins the read that ends a long one.
     pub(super) fn continue_wait(&mut self) {
-        let Some(blocked) = &self.blocked else {
+        let Some(blocked) = &mut self.blocked else {
             return;
         };
         let is_own = (self.withdrawals.iter()).any(|it| it.revision == blocked.revision);
-        if !is_own && blocked.since + MAX_WAIT <= self.now {
-            return self.halt();
+        if !is_own && blocked.read.is_none() && blocked.since + MAX_WAIT <= self.now {
+            let read = Request::Read {
+                key: self.keys.snapshot.clone(),
+                read: Read::Linear,
+            };
+            blocked.read = Some(self.effects.request(read, TIMEOUT));
         }
         if self.holds_commands() {
             self.batches.expire_queued(self.now, &mut self.effects);
@@ -77,6 +86,20 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         for query in self.queries.take_overdue(self.now) {
             let deadline = query.deadline;
             self.refuse(vec![query.waiter], Refusal::Expired { deadline });
+        }
+    }
+
+    /// Halts if the wait has outlasted its read, or waits again if that has failed. Ignores the
+    /// replies to other requests.
+    pub(super) fn end_wait(&mut self, request: u64, has_succeeded: bool) {
+        let Some(blocked) = self.blocked.as_mut().filter(|it| it.read == Some(request)) else {
+            return;
+        };
+        if has_succeeded {
+            self.halt();
+        } else {
+            blocked.read = None;
+            blocked.since = self.now;
         }
     }
 
