@@ -22,7 +22,7 @@ defmodule Tiebeam.StateMachine.OutageTest do
     {:error, outage} = Slow.command(:add, 10)
     assert outage != :unknown
 
-    # Without a quorum, no query or command gets as far as its callback.
+    # Without a quorum, no query gets as far as its callback.
     test = self()
 
     callback = fn state ->
