@@ -75,7 +75,8 @@ impl Partition {
         if !self.is_suspended && self.children.values().any(is_awaited) {
             return;
         }
-        let cause = match release.is_store_full || release.large.is_rejected {
+        let lacks_room = release.large.is_rejected && !release.large.is_empty();
+        let cause = match release.is_store_full || lacks_room {
             true => DropCause::StoreFull,
             false => DropCause::NotStored,
         };
