@@ -132,6 +132,10 @@ defmodule Tiebeam.RegistryTest do
                  apply(module, function, [@cluster | arguments] ++ [[scope: "s"]])
       end
 
+      # The server runs these reads itself.
+      for scope <- [true, "false"],
+          do: assert(GenServer.call(:tiebeam, {:whereis, scope, "n"}) == nil)
+
       assert_raise ArgumentError, ~r/must be an atom/, fn ->
         GenServer.whereis({:via, Registry, {@cluster, "s", "n", nil}})
       end

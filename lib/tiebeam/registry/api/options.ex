@@ -5,7 +5,6 @@ defmodule Tiebeam.Registry.API.Options do
   alias Tiebeam.{Arguments, Table}
 
   @types [
-    scope: :atom,
     on_conflict: :on_conflict,
     resolve: :function,
     replace: :boolean,
@@ -16,20 +15,28 @@ defmodule Tiebeam.Registry.API.Options do
     timeout: :timeout
   ]
 
-  @write_types Keyword.delete(@types, :scope)
+  # Fast path for lookups, which rarely have options.
+  def options!([], _known), do: []
 
-  def options!(options, known), do: check!(options, known, @types)
+  def options!(options, known) do
+    options = write_options!(options, known)
+
+    if is_atom(options[:scope]),
+      do: options,
+      else:
+        raise(
+          ArgumentError,
+          "the option :scope cannot be #{inspect(options[:scope])}; it must be an atom"
+        )
+  end
 
   # For a function that returns an invalid scope as an error.
-  def write_options!(options, known), do: check!(options, known, @write_types)
-
-  # Fast path for lookups, which rarely have options.
-  defp check!([], _known, _types), do: []
+  def write_options!([], _known), do: []
 
   # `nil` stands for the default, except where it is a value: a name, a tag, or no resolver.
-  defp check!(options, known, types) do
+  def write_options!(options, known) do
     options
-    |> Arguments.check_types!(known, types)
+    |> Arguments.check_types!(known, @types)
     |> Enum.reject(fn {key, value} -> value == nil and key not in [:name, :resolve, :tag] end)
   end
 
