@@ -141,6 +141,11 @@ defmodule Tiebeam.RegistryTest do
       end
     end
 
+    test "metadata may have the key :replace" do
+      assert Registry.register(@cluster, "n", self(), replace: true) == :ok
+      assert Registry.lookup(@cluster, "n") == {self(), [replace: true]}
+    end
+
     test "strong names and :via names refuse :replace" do
       for function <- [:register, :register_async, :register_with_retry] do
         assert_raise ArgumentError, ~r/:replace is not available in the :strong scope/, fn ->
