@@ -88,7 +88,7 @@ defmodule Tiebeam.Registry.PoliciesTest do
     {pid, monitor} = spawn_monitor(fn -> :ok end)
     assert_receive {:DOWN, ^monitor, :process, ^pid, :normal}
     [name, loser, winner] = Enum.map([:db, pid, self()], &Codec.encode/1)
-    lost = {:lost, {:default, name}, loser, winner, :standby}
+    lost = {:lost, {:default, name}, loser, winner, :standby, false}
     :sys.replace_state(:tiebeam, &%{&1 | names: Registry.Driver.perform(lost, &1.names)})
     assert Registry.Conflicts.Policies.standby(Table.members_of(@cluster), {:default, :db}) == nil
   end

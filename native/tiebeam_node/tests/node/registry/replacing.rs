@@ -130,13 +130,15 @@ async fn events_with_metadata_add_up_to_the_entries() {
                 .await
                 .unwrap();
         }
+        // A first sync would skip the changes that later ones overwrite.
+        add_up(&mut names, count as usize, &mut totals).await;
         registry.update_meta(0, &2_u8).await.unwrap();
         registry.unregister(1).await.unwrap();
         on_a.groups()
             .join_with("g", old.pid(), &4_u8)
             .await
             .unwrap();
-        add_up(&mut names, count as usize + 2, &mut totals).await;
+        add_up(&mut names, 2, &mut totals).await;
         add_up(&mut groups, 1, &mut totals).await;
         assert_eq!(totals, [(1, i64::from(count) - 2), (2, 1), (4, 1)].into());
 
