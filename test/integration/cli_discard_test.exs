@@ -32,12 +32,13 @@ defmodule Integration.CliDiscardTest do
       assert command(member) == "tiebeam discard #{member.node} work #{bad}"
       assert [reason | _others] = status(member)["cluster"]["health"]["troubles"]
       assert reason =~ ~r/^sees work .* on #{peer.node}\. The start fails with: .+ roll back/
+      # An exception's message may contain the state, and `/health` has no authentication.
+      assert hd(problems(member))["cause"] =~ "(RuntimeError) unreadable"
+      refute reason =~ "unreadable"
       assert String.ends_with?(reason, "`#{command(member)}`")
     end
 
-    # Exit reasons go only to those who get the status page.
-    assert health(rust, "localhost") =~ ~r/503 .*The start fails with: .*#{command(rust)}`\n$/s
-    assert health(rust, "monitor.example") =~ ~r/503 .*state, in "work"; see its status\n$/s
+    assert health(rust) =~ ~r/503 .*fails with: RuntimeError ….*#{command(rust)}`\n$/su
 
     assert {text, 1} = run("tiebeam discard #{peer.node} work #{1 - bad}")
     assert text =~ "it is running"
@@ -158,9 +159,9 @@ defmodule Integration.CliDiscardTest do
     {:ok, _} = Beam.start_child(peer, child)
   end
 
-  defp health(rust, host) do
+  defp health(rust) do
     {:ok, socket} = :gen_tcp.connect({127, 0, 0, 1}, rust.http, [:binary, active: false])
-    :ok = :gen_tcp.send(socket, "GET /health HTTP/1.0\r\nHost: #{host}\r\n\r\n")
+    :ok = :gen_tcp.send(socket, "GET /health HTTP/1.0\r\nHost: localhost\r\n\r\n")
 
     Stream.repeatedly(fn -> :gen_tcp.recv(socket, 0, 30_000) end)
     |> Stream.take_while(&match?({:ok, _}, &1))

@@ -20,8 +20,7 @@ defmodule Tiebeam.Plug.Health do
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` | Prometheus |
 
   A check that fails responds with 503 and the reasons. [Monitoring](monitoring.md#checks) has the
-  details. The paths are unauthenticated, and all but `/serving` can reveal node names. `/health`
-  also gives the exit reason of work that cannot start with its state, which may contain that state.
+  details. The paths are unauthenticated, and all but `/serving` can reveal node names.
   `Tiebeam.Plug` serves them with the status page, behind your own authentication.
 
   Neither Plug nor Phoenix is a dependency: only `call/2` needs `Plug.Conn`. With any other

@@ -141,7 +141,7 @@ pub enum HealthError {
     #[error("has a poisoned lock in its {0}; check its log and restart it")]
     Poisoned(WorkNames),
     /// A partition or a child of these rings and supervisors, on any node, fails to start with its
-    /// stored state. `/health` and the status have the reason and the remedy.
+    /// stored state. The status has the reason and the remedy.
     #[error("sees work that fails to start with its stored state, in {0}; see its status")]
     UnreadableState(WorkNames),
     /// A state machine on this node is down, or keeps crashing. The status has its error.

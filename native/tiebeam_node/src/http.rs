@@ -7,7 +7,7 @@ mod server;
 mod socket;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::any;
@@ -76,7 +76,7 @@ impl Endpoints {
     }
 
     /// Returns the routes `/serving`, `/health`, `/ready` and `/metrics`. They accept any method,
-    /// such as HAProxy's default, `OPTIONS`. `/health` can contain exit reasons.
+    /// such as HAProxy's default, `OPTIONS`.
     pub fn probes<S>(&self) -> Router<S> {
         self.serving()
             .route("/health", any(health))
@@ -106,17 +106,11 @@ async fn serving(State(endpoints): State<Endpoints>) -> impl IntoResponse {
     })
 }
 
-/// Marks a request that would not get the status, and so must not see exit reasons.
-#[derive(Clone, Copy)]
-struct Stranger;
-
-async fn health(State(endpoints): State<Endpoints>, request: Request) -> impl IntoResponse {
-    let is_stranger = request.extensions().get::<Stranger>().is_some();
-    match &endpoints.cluster {
-        Some(cluster) if is_stranger => check_response(cluster.troubles()),
-        Some(cluster) => check_response(cluster.explain(&cluster.troubles())),
-        None => check_response(endpoints.node.check_health().err()),
-    }
+async fn health(State(endpoints): State<Endpoints>) -> impl IntoResponse {
+    check_response(match &endpoints.cluster {
+        Some(cluster) => cluster.explain(&cluster.troubles()),
+        None => Vec::from_iter(endpoints.node.check_health().err().map(|it| it.to_string())),
+    })
 }
 
 async fn ready(State(endpoints): State<Endpoints>) -> impl IntoResponse {

@@ -7,12 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::socket::Socket;
-use super::{Endpoints, Stranger, page};
+use super::{Endpoints, page};
 use crate::util::log::debug;
 
 /// Maximum number of concurrent connections. A browser and a few monitors need only a handful.
@@ -35,8 +35,7 @@ const NO_SOCKET: Duration = Duration::from_millis(100);
 
 /// Serves [`Endpoints`] on a port of their own, as `tiebeam node --http` does.
 ///
-/// Any peer gets the probes and the metrics. The status page, its data and the exit reasons in
-/// `/health` go to loopback peers only.
+/// Any peer gets the probes and the metrics. The status page and its data go to loopback peers only.
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
@@ -87,12 +86,10 @@ impl Server {
         let own_host = name.split_once('@').map(|(_, host)| host.to_owned());
         let hosts: Arc<[String]> = self.hosts.iter().cloned().chain(own_host).collect();
         let page = || page::routes(endpoints);
-        let open = page().route_layer(from_fn_with_state(Arc::clone(&hosts), known));
+        let open = page().route_layer(from_fn_with_state(hosts, known));
         let closed = page().route_layer(from_fn(forbidden));
-        // The probes refuse no host, because monitors use any host name.
-        let probes = || endpoints.probes();
-        let open = open.merge(probes().route_layer(from_fn_with_state(hosts, mark_stranger)));
-        let closed = closed.merge(probes().route_layer(Extension(Stranger)));
+        // No host check: these responses contain no names, and monitors use any host name.
+        let [open, closed] = [open, closed].map(|page| page.merge(endpoints.probes()));
         let remote_status = self.remote_status;
         move |peer| match remote_status || peer.to_canonical().is_loopback() {
             true => open.clone(),
@@ -166,33 +163,19 @@ async fn forbidden(_request: Request, _next: Next) -> Response {
 /// Rejects requests for unknown host names, to prevent DNS rebinding: another site could point its
 /// name at this address and read the page as same-origin.
 async fn known(State(hosts): State<Arc<[String]>>, request: Request, next: Next) -> Response {
-    match has_known_host(&request, &hosts) {
-        true => next.run(request).await,
-        false => refusal(),
-    }
-}
-
-async fn mark_stranger(
-    State(hosts): State<Arc<[String]>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    if !has_known_host(&request, &hosts) {
-        request.extensions_mut().insert(Stranger);
-    }
-    next.run(request).await
-}
-
-fn has_known_host(request: &Request, hosts: &[String]) -> bool {
-    let is_allowed = |authority: &Authority| is_known(authority.host(), hosts);
-    match (
-        request.uri().authority(),
-        request.headers().get(header::HOST),
-    ) {
-        (Some(authority), _) => is_allowed(authority),
-        (None, Some(host)) => Authority::try_from(host.as_bytes()).is_ok_and(|it| is_allowed(&it)),
+    let header = request.headers().get(header::HOST);
+    let requested_host = match (request.uri().authority(), header) {
+        (Some(authority), _) => Some(authority.clone()),
+        (None, Some(host)) => match Authority::try_from(host.as_bytes()) {
+            Ok(authority) => Some(authority),
+            Err(_) => return refusal(),
+        },
         // Browsers always send a host, so this client is not a browser.
-        (None, None) => true,
+        (None, None) => None,
+    };
+    match requested_host {
+        Some(authority) if !is_known(authority.host(), &hosts) => refusal(),
+        _ => next.run(request).await,
     }
 }
 
