@@ -76,7 +76,8 @@ defmodule Integration.CliDiscardTest do
         run("tiebeam discard #{member.node} work --all") == {"states discarded: 8\n", 0}
       end)
 
-      assert on(peer, KV, :list, [@cluster, "tiebeam/handoff/"]) == {:ok, []}
+      for prefix <- ["tiebeam/handoff/", "tiebeam/ring/"],
+          do: assert(on(peer, KV, :list, [@cluster, prefix]) == {:ok, []})
     end
   end
 

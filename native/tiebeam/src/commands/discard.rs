@@ -84,10 +84,10 @@ async fn all(member: &MemberArguments, participants: &[Participant]) -> Result<u
         // The states of a former, higher partition count keep all partitions down.
         let counts = participants.iter().map(|it| it.metadata("partitions"));
         let count = counts.flatten().filter_map(Term::as_integer).max();
-        let parts = stored::parts(member).await?.into_iter();
+        let parts = stored::parts(member, stored::STATES).await?.into_iter();
         let own = parts.filter(|part| part.work == first.name);
-        let stray = own.filter(|part| count.is_some_and(|count| part.partition >= count));
-        let partitions = BTreeSet::from_iter(stray.map(|part| part.partition));
+        let mut partitions = BTreeSet::from_iter(own.filter_map(|part| part.partition));
+        partitions.retain(|partition| count.is_some_and(|count| *partition >= count));
         ids.extend(partitions.into_iter().map(Term::from));
     }
     ids.extend(unreadable(member, &first.name).await?);

@@ -11,54 +11,60 @@ use crate::commands::kv::refused;
 use crate::failure::Failure;
 use crate::{member, registry};
 
-const STATES: &[u8] = b"tiebeam/handoff/";
+pub(super) const STATES: &[u8] = b"tiebeam/handoff/";
+
+/// A ring's partition count, and the marks of its partitions that have had a state.
+const RINGS: &[u8] = b"tiebeam/ring/";
 
 /// The keys of a supervisor's children continue with its name.
 const CHILDREN: &[u8] = b"tiebeam/child/";
 
-/// One key of a state.
+/// One key of a ring or a supervisor.
 pub(super) struct Part {
     /// The name of its ring or supervisor.
     pub(super) work: Term,
     /// That name, as the key has it.
     encoded: Vec<u8>,
-    pub(super) partition: i64,
+    /// `None` unless the key is part of a state.
+    pub(super) partition: Option<i64>,
     /// `{Key, Revision}`.
     version: Term,
 }
 
 impl Part {
     /// Parses `{Key, Value, Revision}`.
-    fn parse(row: &Term) -> Option<Self> {
+    fn parse(row: &Term, prefix: &[u8]) -> Option<Self> {
         let [key, _, revision] = row.as_tuple()? else {
             return None;
         };
-        let path = key.as_binary()?.as_slice().strip_prefix(STATES)?;
+        let path = key.as_binary()?.as_slice().strip_prefix(prefix)?;
         let limits = Limits::default();
         let mut decoder = Decoder::from_slice(path, &limits);
         decoder.version().ok()?;
         let work = decoder.term().ok()?;
         let (encoded, rest) = path.split_at_checked(decoder.position())?;
-        let partition = rest.split(|byte| *byte == b'/').nth(1)?;
+        let partition = str::from_utf8(rest.split(|byte| *byte == b'/').nth(1)?).ok()?;
         Some(Self {
             work,
             encoded: encoded.to_vec(),
-            partition: str::from_utf8(partition).ok()?.parse().ok()?,
+            partition: partition.parse().ok().filter(|_| prefix == STATES),
             version: Term::tuple([key.clone(), revision.clone()]),
         })
     }
 }
 
-/// Lists the keys of all states.
-pub(super) async fn parts(member: &MemberArguments) -> Result<Vec<Part>, Failure> {
-    let rows = list(member, STATES).await?;
-    Ok(rows.iter().filter_map(Part::parse).collect())
+pub(super) async fn parts(member: &MemberArguments, prefix: &[u8]) -> Result<Vec<Part>, Failure> {
+    let rows = list(member, prefix).await?;
+    let parse = |row: &Term| Part::parse(row, prefix);
+    Ok(rows.iter().filter_map(parse).collect())
 }
 
-/// Deletes the states of a ring without participants, and returns their number. A state that is
-/// stored meanwhile has other revisions, and stays.
+/// Deletes the keys of a ring without participants, and returns the number of its states. A state
+/// that is stored meanwhile has other revisions, and stays.
 pub(super) async fn free(member: &MemberArguments, name: &str) -> Result<usize, Failure> {
-    let mut parts = parts(member).await?;
+    let others = parts(member, RINGS).await?;
+    let mut parts = parts(member, STATES).await?;
+    parts.extend(others);
     let mut works = Vec::from_iter(parts.iter().map(|part| part.work.clone()));
     works.dedup();
     let Some(work) = resolve(member, name, works).await? else {
@@ -79,7 +85,7 @@ pub(super) async fn free(member: &MemberArguments, name: &str) -> Result<usize, 
             member.node
         )));
     }
-    let count = BTreeSet::from_iter(parts.iter().map(|part| part.partition)).len();
+    let count = BTreeSet::from_iter(parts.iter().filter_map(|part| part.partition)).len();
     let delete = |node: Node, version: Term| {
         let (to, timeout) = (member.node.clone(), seconds(member.timeout));
         let verb = [Term::atom("kv"), Term::atom("delete")];
