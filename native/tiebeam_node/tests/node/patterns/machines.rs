@@ -555,6 +555,7 @@ async fn extended_unknown_command_halts_a_replica_until_the_next_snapshot() {
     let old = old.start(Partial::default).unwrap().timeout(DEADLINE);
     let new = cluster.machine("lenient").snapshot_every(2);
     let new = new.start(Lenient::default).unwrap().timeout(DEADLINE);
+    old.query(|_| ()).await.unwrap();
 
     new.command(&Term::atom("clear")).await.unwrap();
     let error = old.query(|_| ()).await.unwrap_err();
