@@ -187,7 +187,7 @@ async fn release_timeout_cuts_replies_and_shutdown_with_warnings() {
     let timeout = Some(Duration::from_secs(2));
     assert!(!drain_saver("cut_shutdown", 50_000, timeout).await);
     await_warning("cut_shutdown", "within their shutdown timeout").await;
-    await_warning("cut_shutdown", "deferred calls").await;
+    await_warning("cut_shutdown", "unanswered calls").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
