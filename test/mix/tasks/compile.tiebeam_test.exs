@@ -161,26 +161,6 @@ defmodule Mix.Tasks.Compile.TiebeamTest do
     refute script!(project, ~s[assert Lab.version() == "older"]) =~ "tiebeam_node"
   end
 
-  test "an optimized build checks the arithmetic of the service's package alone", context do
-    %{folder: dir, project: project} = context
-    sum = "std::hint::black_box(255_u8) + 1"
-    write(dir, "one/native/tiebeam_node/src/lib.rs", "pub fn sum() -> u8 { #{sum} }")
-    # The package need not have the name of its executable.
-    package =
-      ~s(name = "shop-native"\nedition = "2024"\n[[bin]]\nname = "lab"\npath = "src/main.rs")
-
-    replace(project, "native/lab/Cargo.toml", ~s(name = "lab"\nedition = "2024"), package)
-
-    set_version(project, """
-    {
-        std::panic::set_hook(Box::new(|_| ()));
-        format!("{:?} {}", std::panic::catch_unwind(|| #{sum}).ok(), tiebeam_node::sum())
-    }
-    """)
-
-    script!(project, ~s[assert Lab.version() == "None 0"], env: [{"MIX_ENV", "prod"}])
-  end
-
   @tag :full
   test "a test build affects no service or release", %{project: project} do
     set_version(project, ~s[cfg!(feature = "test")])

@@ -80,6 +80,6 @@ defmodule Mix.Tasks.OverflowChecksTest do
 
   defp wrapping(project) do
     run!(project, "mix compile")
-    String.split(run!(project, "_build/dev/lib/shop/tiebeam_services/lab/lab"))
+    String.split(run!(project, "#{project}/_build/dev/lib/shop/tiebeam_services/lab/lab"))
   end
 end
