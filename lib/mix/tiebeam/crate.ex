@@ -126,10 +126,10 @@ defmodule Mix.Tiebeam.Crate do
 
   # A release build would return a wrapped integer where tests see a panic. A manifest's table for
   # all dependencies would take precedence over the profile. A table for one package still does.
+  # Cargo resets `strip` in each table, and macOS 27 can refuse a stripped procedural macro.
   defp overflow_checks(service) do
-    Enum.flat_map(["", ~s(.package."*")], fn table ->
-      ["--config", "profile.#{service.profile}#{table}.overflow-checks=true"]
-    end)
+    ~w(overflow-checks=true package."*".overflow-checks=true package."*".strip=false)
+    |> Enum.flat_map(&["--config", "profile.#{service.profile}.#{&1}"])
   end
 
   # Returns these flags of `:cargo_args`, each followed by its value.
