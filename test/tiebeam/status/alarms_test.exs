@@ -40,6 +40,8 @@ defmodule Tiebeam.Status.AlarmsTest do
     spec = Beam.on(learner, Stock, :child_spec, [[cluster: @cluster, name: "stock", argument: 0]])
     spec = Map.put(spec, :restart, :temporary)
     {:ok, replica} = Beam.start_child(learner, spec)
+    # A crash before the replica has caught up would also keep its node from getting ready.
+    eventually(fn -> Beam.on(learner, :sys, :get_state, [replica]).report.has_run? end)
     Beam.on(learner, Process, :exit, [replica, :out_of_stock])
 
     for member <- [learner | others] do
