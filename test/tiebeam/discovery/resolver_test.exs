@@ -54,6 +54,10 @@ defmodule Tiebeam.Discovery.ResolverTest do
     {"a datagram above 4,096 bytes", {:ok, :found}, servers: [long.(300)]},
     {"a server cuts an answer without EDNS, and does not flag it", {:ok, :both},
      servers: [[limit: 1, zone: %{"app.internal" => @records ++ @other}]]},
+    {"the EDNS query for a cut answer is lost", {:ok, :both},
+     servers: [[limit: 1, edns: :silent, zone: %{"app.internal" => @records ++ @other}]]},
+    {"the EDNS query for a cut answer fails", {:ok, :both},
+     servers: [[limit: 1, edns: 2, zone: %{"app.internal" => @records ++ @other}]]},
     {"a cut answer is too long for EDNS", {:ok, :both},
      servers: [
        [limit: 1, zone: %{"app.internal" => Enum.concat(List.duplicate(@records, 99)) ++ @other}]

@@ -52,7 +52,19 @@ defmodule Tiebeam.Discovery.Resolver.Exchange do
   defp longest_datagram(server, query, type, limit) do
     plain = udp(server, query, limit.())
     extended = if records?(plain, type), do: udp(server, with_edns(query), limit.())
-    if records?(extended, type), do: extended, else: plain
+
+    cond do
+      records?(extended, type) ->
+        extended
+
+      extended == nil or plain == :truncated ->
+        plain
+
+      true ->
+        # The datagram may only have been lost. Consul cuts no answer over TCP.
+        streamed = tcp(server, query, limit.())
+        if records?(streamed, type), do: streamed, else: plain
+    end
   end
 
   defp records?({:ok, message}, type), do: Tiebeam.OTP.dns_answers(message, type) != {:ok, []}

@@ -154,11 +154,17 @@ async fn longest_datagram(
     if !plain.has_records() {
         return Ok(plain);
     }
-    let (mut request, mut edns) = (request.clone(), Edns::new());
+    let (mut extended, mut edns) = (request.clone(), Edns::new());
     edns.set_max_payload(EDNS_PAYLOAD);
-    request.set_edns(edns);
-    Ok(match timeout(limit, udp(server, &request)).await {
-        Ok(Ok(extended)) if extended.has_records() => extended,
+    extended.set_edns(edns);
+    match timeout(limit, udp(server, &extended)).await {
+        Ok(Ok(datagram)) if datagram.has_records() => return Ok(datagram),
+        _ if matches!(plain, Datagram::Truncated) => return Ok(plain),
+        _ => {}
+    }
+    // The datagram may only have been lost. Consul cuts no answer over TCP.
+    Ok(match timeout(limit, tcp(server, request)).await {
+        Ok(Ok(response)) if !response.answers.is_empty() => Datagram::Whole(response),
         _ => plain,
     })
 }
