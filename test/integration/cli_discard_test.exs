@@ -70,11 +70,17 @@ defmodule Integration.CliDiscardTest do
       assert {_text, 1} = run("tiebeam discard #{member.node} other --all")
       assert {_text, 1} = run("tiebeam discard #{member.node} work 0")
       assert {_text, 2} = run("tiebeam discard #{member.node} work")
-      assert {:ok, [_ | _]} = on(peer, KV, :list, [@cluster, "tiebeam/handoff/"])
+      assert {:ok, [_ | _] = stored} = on(peer, KV, :list, [@cluster, "tiebeam/handoff/"])
 
-      eventually(fn ->
-        run("tiebeam discard #{member.node} work --all") == {"states discarded: 8\n", 0}
-      end)
+      # The command that the status prints may be pasted while the ring only restarts.
+      [offered] =
+        eventually(fn ->
+          assert {text, 1} = run("tiebeam discard #{member.node} work --all")
+          Regex.run(~r/tiebeam discard .* --removed/, text)
+        end)
+
+      assert on(peer, KV, :list, [@cluster, "tiebeam/handoff/"]) == {:ok, stored}
+      assert run(offered) == {"states discarded: 8\n", 0}
 
       for prefix <- ["tiebeam/handoff/", "tiebeam/ring/"],
           do: assert(on(peer, KV, :list, [@cluster, prefix]) == {:ok, []})

@@ -473,10 +473,12 @@ pub(crate) struct DiscardArguments {
     /// syntax.
     #[arg(required_unless_present = "all")]
     pub(crate) id: Option<String>,
-    /// Discard every state with which its children or partitions fail to start. For a ring that
-    /// runs on no node, as after its removal, delete all its states.
+    /// Discard every state with which its children or partitions fail to start.
     #[arg(long, conflicts_with = "id")]
     all: bool,
+    /// With --all: if the ring runs on no node, delete all its states, including readable ones.
+    #[arg(long, requires = "all", conflicts_with = "id")]
+    pub(crate) removed: bool,
 }
 
 #[derive(Debug, Args)]

@@ -24,7 +24,11 @@ const MAX_CALLS: usize = 32;
 
 pub(crate) async fn run(arguments: DiscardArguments) -> Result<(), Failure> {
     let DiscardArguments {
-        member, name, id, ..
+        member,
+        name,
+        id,
+        removed,
+        ..
     } = arguments;
     let mut participants = participants(&member).await?;
     participants.retain(|it| it.kind == TaskKind::Ring);
@@ -36,7 +40,7 @@ pub(crate) async fn run(arguments: DiscardArguments) -> Result<(), Failure> {
     let count = match (participants.first(), id) {
         (Some(participant), Some(id)) => return one(&member, participant, &name, &id).await,
         (Some(_), None) => all(&member, &participants).await?,
-        (None, None) => stored::free(&member, &name).await?,
+        (None, None) => stored::free(&member, &name, removed).await?,
         (None, Some(_)) => {
             return Err(Failure::new(format!(
                 "{name} runs on no node; to free the states of a removed ring, pass --all instead \

@@ -61,7 +61,14 @@ pub(super) async fn parts(member: &MemberArguments, prefix: &[u8]) -> Result<Vec
 
 /// Deletes the keys of a ring without participants, and returns the number of its states. A state
 /// that is stored meanwhile has other revisions, and stays.
-pub(super) async fn free(member: &MemberArguments, name: &str) -> Result<usize, Failure> {
+///
+/// A ring that is only restarting has no participants either, so the operator must say that it
+/// `is_removed`. The status never prints that flag.
+pub(super) async fn free(
+    member: &MemberArguments,
+    name: &str,
+    is_removed: bool,
+) -> Result<usize, Failure> {
     let others = parts(member, RINGS).await?;
     let mut parts = parts(member, STATES).await?;
     parts.extend(others);
@@ -86,6 +93,14 @@ pub(super) async fn free(member: &MemberArguments, name: &str) -> Result<usize, 
         )));
     }
     let count = BTreeSet::from_iter(parts.iter().filter_map(|part| part.partition)).len();
+    if !is_removed {
+        let (node, quoted) = (&member.node, name.replace('\'', r"'\''"));
+        return Err(Failure::new(format!(
+            "{name} runs on no node, so nothing was discarded. Only if it is gone for good, delete \
+             its {count} stored states, including readable ones: tiebeam discard {node} '{quoted}' \
+             --all --removed"
+        )));
+    }
     let delete = |node: Node, version: Term| {
         let (to, timeout) = (member.node.clone(), seconds(member.timeout));
         let verb = [Term::atom("kv"), Term::atom("delete")];
