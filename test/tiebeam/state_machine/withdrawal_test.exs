@@ -111,7 +111,7 @@ defmodule Tiebeam.StateMachine.WithdrawalTest do
     {:ok, :ok} = command(old, {:cancel, 1})
     :ok = Test.call(new, :sys, :resume, [Seats])
     assert {:error, {:failed, _text}} = Task.await(late, @timeout)
-    for node <- [new, old], do: assert(seats(node) == {:ok, [1, {:cancelled, 1}]})
+    for node <- [new, old], do: assert(seats(node) == {:ok, [{:cancelled, 1}]})
   end
 
   @tag :upgrade
