@@ -91,6 +91,7 @@ defmodule Tiebeam.StateMachine.Core do
           unreadable: boolean,
           serves_local: boolean,
           saturated: boolean,
+          pending: boolean,
           deadline: non_neg_integer | nil,
           more: boolean
         }

@@ -56,6 +56,7 @@ struct StatusTerm {
     unreadable: bool,
     serves_local: bool,
     saturated: bool,
+    pending: bool,
     deadline: Option<u64>,
     more: bool,
 }
@@ -141,6 +142,7 @@ fn step<'a>(
         unreadable: matches!(replica.refusal(), Some(Refusal::Unreadable)),
         serves_local: replica.serves_local(),
         saturated: replica.is_saturated(),
+        pending: replica.has_pending_commands(),
         deadline: replica.deadline().map(|at| millis(at.as_micros())),
         more: cost >= STEP_BYTES,
     };

@@ -427,18 +427,21 @@ impl<M: StateMachine> MachineHandle<M> {
             .await
     }
 
-    /// Stops this node's replica; the others keep running. A restarted replica resumes from the
-    /// latest snapshot.
+    /// Stops this node's replica; the others keep running. It first finishes its commands in
+    /// flight, for up to four seconds, as it does when the node leaves. A restarted replica resumes
+    /// from the latest snapshot.
     ///
     /// # Cancel safety
     /// Once polled, the replica stops even if the future is dropped.
     pub async fn stop(&self) {
         let node = self.cluster.node();
         self.replica.stop_restarting();
-        node.send_exit(self.pid(), Term::atom("shutdown"));
+        let requests = self.requests.lock().clone();
+        if requests.try_send(ReplicaRequest::Stop).is_err() {
+            node.send_exit(self.pid(), Term::atom("shutdown"));
+        }
         self.replica.exited().await;
         // The replica's task may briefly outlive its process.
-        let requests = self.requests.lock().clone();
         requests.closed().await;
     }
 

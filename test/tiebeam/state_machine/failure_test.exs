@@ -121,6 +121,26 @@ defmodule Tiebeam.StateMachine.FailureTest do
     assert failure() == nil
   end
 
+  test "a replica that stops withdraws its failing command first" do
+    [stopping, other] = [start(), start(process: :other)]
+    {:ok, :ok} = Stock.command({:set, 1}, 30_000)
+    :sys.suspend(stopping)
+    request = {:command, :erlang.term_to_binary(:take), 30_000}
+    request = :gen_server.send_request(stopping, request)
+    {:ok, 0} = StateMachine.command(other, :take, 30_000)
+
+    # The command passes its trial, and is in flight at the stop.
+    server = Tiebeam.Table.process(@cluster)
+    :sys.suspend(server)
+    :sys.resume(stopping)
+    assert %{commands: 1} = StateMachine.info(stopping)
+    Process.exit(stopping, :shutdown)
+    :sys.resume(server)
+
+    assert {:reply, {:error, {:failed, _text}}} = :gen_server.receive_response(request, 30_000)
+    assert StateMachine.query(other, :count, 30_000) == {:ok, 0}
+  end
+
   test "replicas that send at the same time give each command its own position" do
     replicas = [start(), start(process: :other)]
     {:ok, :ok} = Stock.command({:set, 400}, 30_000)

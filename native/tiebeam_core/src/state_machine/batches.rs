@@ -118,6 +118,10 @@ impl<C> Batches<C> {
         !self.queue.is_empty() || !self.retries.is_empty()
     }
 
+    pub(super) fn has_sent(&self) -> bool {
+        !self.sent.is_empty()
+    }
+
     pub(super) fn is_saturated(&self) -> bool {
         self.in_flight.len() >= MAX_IN_FLIGHT
     }

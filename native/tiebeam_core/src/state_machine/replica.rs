@@ -322,6 +322,12 @@ impl<C, Q, E: Clone + Display> Replica<C, Q, E> {
         self.batches.is_saturated()
     }
 
+    /// Whether the log may have a command that this replica has yet to apply or withdraw. A host
+    /// that stops waits for that, without taking new commands.
+    pub fn has_pending_commands(&self) -> bool {
+        self.batches.has_sent() || !self.withdrawals.is_empty()
+    }
+
     fn dispatch(&mut self, event: Event<C, Q, E>) {
         match event {
             Event::Command {

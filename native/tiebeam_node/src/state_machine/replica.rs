@@ -54,6 +54,9 @@ pub(super) struct Replica<M: StateMachine> {
     jobs: Jobs<(u64, Reply<LeadershipError>)>,
     /// When the latest slow callback returned.
     slow_until: Option<tiebeam_core::Instant>,
+    /// When a replica that is stopping gives up on its commands in flight.
+    stops_at: Option<Instant>,
+    is_leaving: bool,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -78,6 +81,8 @@ impl<M: StateMachine> Replica<M> {
             replies: Vec::new(),
             changes: None,
             slow_until: None,
+            stops_at: None,
+            is_leaving: false,
         }
     }
 
@@ -89,8 +94,25 @@ impl<M: StateMachine> Replica<M> {
         let mut timer = pin!(sleep_until(self.started));
         let mut wakes_at = None;
         let mut has_handles = true;
+        let mut closing = Some(self.cluster.machines_closing());
         loop {
             self.perform_effects().await?;
+            // Only this replica can withdraw the commands that it has sent.
+            let is_idle = !self.rules.has_pending_commands();
+            let (stops_at, is_leaving) = (self.stops_at, self.is_leaving);
+            if stops_at.is_some_and(|at| is_idle || at <= Instant::now()) {
+                return Ok(());
+            }
+            if is_leaving && is_idle {
+                closing = None;
+            }
+            let leave = async {
+                match &mut closing {
+                    Some(closing) => closing.changed().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let stop = sleep_until(stops_at.unwrap_or(self.started));
             if let Some(deadline) = self.rules.deadline()
                 && wakes_at.is_none_or(|at| deadline < at)
             {
@@ -127,6 +149,8 @@ impl<M: StateMachine> Replica<M> {
                     Some(signal) => answer_ping(&signal, &process),
                     None => return Ok(()),
                 },
+                _ = leave, if !is_leaving => self.is_leaving = true,
+                () = stop, if stops_at.is_some() => {}
                 () = &mut timer, if wakes_at.is_some() => wakes_at = None,
             }
         }
@@ -149,6 +173,16 @@ impl<M: StateMachine> Replica<M> {
         let origin = self.started;
         let instant = |at: Instant| core_instant(at.saturating_duration_since(origin));
         match request {
+            ReplicaRequest::Stop => {
+                let deadline = deadline_in(ClusterHandle::MACHINE_STOP_TIMEOUT);
+                self.stops_at = self.stops_at.or(Some(deadline));
+            }
+            ReplicaRequest::Command { caller, .. } if self.stops_at.is_some() => {
+                caller.reply(Err(LeadershipError::Ended));
+            }
+            ReplicaRequest::Command { caller, .. } if self.is_leaving => {
+                caller.reply(Err(LeadershipError::Left));
+            }
             ReplicaRequest::Command {
                 caller,
                 bytes,

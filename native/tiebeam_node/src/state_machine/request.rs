@@ -53,6 +53,8 @@ pub(super) enum ReplicaRequest<M: StateMachine> {
         until: Instant,
     },
     Info(InfoCallback),
+    /// Exit once no command is in flight.
+    Stop,
 }
 
 impl<M: StateMachine> ReplicaRequest<M> {

@@ -456,6 +456,7 @@ impl ClusterHandle {
         self.leaving.send_replace(true);
         self.leaving.closed().await;
         self.flush_outboxes().await;
+        self.close_machines().await;
         // If the driver has exited, this node is no longer a member anyway.
         let leave = self.command(Command::Leave).await;
         if leave == Err(CommandError::Left) && self.leadership.is_participant {

@@ -3,14 +3,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 use tiebeam_core::health::HealthError;
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
 use tiebeam_wire::Term;
 use tiebeam_wire::elixir::inspect;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::membership::ClusterHandle;
 use crate::term::name::term_of;
@@ -128,7 +129,28 @@ struct Machines(Mutex<Vec<(String, Weak<Mutex<MachineStatus>>)>>);
 #[derive(Default)]
 struct HasServed(AtomicBool);
 
+/// Tells the replicas that the node is about to leave.
+#[derive(Default)]
+struct Closing(watch::Sender<()>);
+
 impl ClusterHandle {
+    /// How long a stop waits for a replica's commands in flight. This outlasts an election.
+    pub(crate) const MACHINE_STOP_TIMEOUT: Duration = Duration::from_secs(4);
+
+    /// Returns a receiver that is notified before the node leaves. The leave waits until it is
+    /// dropped.
+    pub(crate) fn machines_closing(&self) -> watch::Receiver<()> {
+        self.node().extension::<Closing>().0.subscribe()
+    }
+
+    /// Waits until the replicas have applied or withdrawn the commands that they have sent.
+    pub(in crate::cluster) async fn close_machines(&self) {
+        let closing = self.node().extension::<Closing>();
+        closing.0.send_replace(());
+        // Without a quorum, they cannot finish.
+        let _ = timeout(Self::MACHINE_STOP_TIMEOUT, closing.0.closed()).await;
+    }
+
     /// Fails while a replica has yet to replay its log, so that a release which cannot do so stops
     /// its rollout. Call it last: after a success, a new replica counts only if it fails.
     pub(in crate::cluster) fn check_replayed(&self) -> Result<(), HealthError> {

@@ -209,6 +209,30 @@ async fn panicking_command_fails_only_its_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn graceful_stop_leaves_no_failing_command_behind() {
+    let fixture = Fixture::start().await;
+    let machines: Vec<_> = fixture.clusters.iter().map(counters).collect();
+    for machine in &machines {
+        machine.query(|_| ()).await.unwrap();
+    }
+    let panic = Count::Panic;
+    let (stopped, ()) = tokio::join!(machines[1].command(&panic), machines[1].stop());
+    assert!(matches!(stopped, Err(LeadershipError::Failed(_))));
+    machines[2].query(|_| ()).await.unwrap();
+
+    // The replica has sent the command by the time that it runs the query.
+    let leave = async {
+        let query = machines[2].query_with(Consistency::Local, |_| ());
+        query.await.unwrap();
+        fixture.clusters[2].leave().await;
+    };
+    let (left, ()) = tokio::join!(machines[2].command(&panic), leave);
+    assert!(matches!(left, Err(LeadershipError::Failed(_))));
+    assert_eq!(machines[0].query(|state| state.done).await.unwrap(), 0);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replica_that_has_applied_a_withdrawn_command_reloads() {
     logs::capture();
     let (node, cluster) = single_node().await;
