@@ -7,40 +7,69 @@ defmodule Tiebeam.StateMachine.Checks do
 
   alias Tiebeam.StateMachine.Callbacks
 
-  @typedoc "The results of the next batches, oldest first. Each follows from the one before it."
-  @type t :: [%{number: non_neg_integer, replies: [term], state: term}]
+  @typedoc """
+  The batches in flight, oldest first. Each result follows from the one before it. It has no replies
+  if the batch fails there.
+  """
+  @type t :: [%{number: non_neg_integer, commands: [term], result: {[term] | nil, term} | :stale}]
 
   @doc "Returns the index and the error of each command that fails. See `Question::Check`."
   @spec check(t, module, state :: term, non_neg_integer, [binary], [non_neg_integer]) ::
           {[{non_neg_integer, String.t()}], t}
   def check(checks, module, state, number, commands, preceding) do
-    checks = if Enum.map(checks, & &1.number) == preceding, do: checks, else: []
-    state = if checks == [], do: state, else: List.last(checks).state
+    {checks, state} = refresh(checks, module, state, preceding)
 
-    {replies, failures, state} =
+    {passed, failures, state} =
       commands
       |> Enum.with_index()
-      |> Enum.reduce({[], [], state}, fn {bytes, index}, {replies, failures, state} ->
+      |> Enum.reduce({[], [], state}, fn {bytes, index}, {passed, failures, state} ->
         with {:ok, command} <- Callbacks.decode(bytes),
              {:ok, reply, state} <- Callbacks.command(module, command, state) do
-          {[reply | replies], failures, state}
+          {[{command, reply} | passed], failures, state}
         else
-          {:error, text} -> {replies, [{index, text} | failures], state}
+          {:error, text} -> {passed, [{index, text} | failures], state}
         end
       end)
 
-    result = %{number: number, replies: Enum.reverse(replies), state: state}
-    next? = replies != [] and length(checks) == length(preceding)
-    {Enum.reverse(failures), if(next?, do: checks ++ [result], else: checks)}
+    {commands, replies} = passed |> Enum.reverse() |> Enum.unzip()
+    batch = %{number: number, commands: commands, result: {replies, state}}
+    {Enum.reverse(failures), if(passed == [], do: checks, else: checks ++ [batch])}
   end
+
+  # Returns the results of the preceding batches, and the state after them.
+  defp refresh(checks, module, state, preceding) do
+    checks = if Enum.map(checks, & &1.number) == preceding, do: checks, else: invalidate(checks)
+
+    checks
+    |> Enum.filter(&(&1.number in preceding))
+    |> Enum.map_reduce(state, fn batch, state ->
+      result = with :stale <- batch.result, do: run(module, batch.commands, state)
+      {%{batch | result: result}, elem(result, 1)}
+    end)
+  end
+
+  defp run(module, commands, state) do
+    case Callbacks.commands(module, commands, state) do
+      {:ok, replies, state} -> {replies, state}
+      {:error, _index, _text} -> {nil, state}
+    end
+  end
+
+  @doc "Drops the results, because the replica's state has changed in another way."
+  @spec invalidate(t) :: t
+  def invalidate(checks), do: for(batch <- checks, do: %{batch | result: :stale})
 
   @doc "Applies a logged batch, which has a number if it is this replica's."
   @spec apply_batch(t, module, state, non_neg_integer | nil, commands :: binary) ::
           {{:ok, replies :: [term], state} | {:error, non_neg_integer, String.t()}, t}
         when state: term
-  def apply_batch([%{number: number} = result | rest], _module, _state, number, _commands),
-    do: {{:ok, result.replies, result.state}, rest}
+  def apply_batch(checks, module, state, number, commands) do
+    case checks do
+      [%{number: ^number, result: {[_ | _] = replies, state}} | rest] ->
+        {{:ok, replies, state}, rest}
 
-  def apply_batch(_checks, module, state, _number, commands),
-    do: {Callbacks.batch(module, commands, state), []}
+      _other ->
+        {Callbacks.batch(module, commands, state), invalidate(checks)}
+    end
+  end
 end

@@ -105,6 +105,19 @@ defmodule Tiebeam.StateMachine.FailureTest do
     assert %{reloads: 0, failure: nil} = Replicas.status(@cluster, "stock")
   end
 
+  test "a command is tried after its replica's batches in flight, also after another's batch" do
+    alias Tiebeam.StateMachine.Checks
+    take = [:erlang.term_to_binary(:take)]
+    assert {[], checks} = Checks.check([], Stock, 2, 0, take, [])
+    foreign = :erlang.term_to_binary([:take])
+    assert {{:ok, [1], 1}, checks} = Checks.apply_batch(checks, Stock, 2, nil, foreign)
+    assert {[{0, _text}], checks} = Checks.check(checks, Stock, 1, 1, take, [0])
+    assert Checks.apply_batch(checks, Stock, 1, 0, foreign) == {{:ok, [0], 0}, []}
+
+    # A batch that was not written no longer counts.
+    assert {[], _checks} = Checks.check(checks, Stock, 1, 2, take, [])
+  end
+
   test "a command of a lagging replica passes or fails on the current state" do
     [lagging, other] = [start(), start(process: :other)]
 

@@ -138,8 +138,8 @@ pub enum Question {
     Encode,
     /// Find the commands that would fail, without changing the state. `Checked`.
     ///
-    /// Each follows the earlier ones that pass, and the preceding batches if the host still has
-    /// their result. A failure that the host misses costs a withdrawal.
+    /// Each follows the earlier ones that pass, and the preceding batches. A failure that the host
+    /// misses costs a withdrawal.
     Check {
         /// The number of the batch that the passing commands will form.
         batch: u64,
