@@ -58,10 +58,10 @@ defmodule Tiebeam.StateMachine.WithdrawalTest do
 
   defp await_seats(node, seats), do: eventually(fn -> seats(node) == {:ok, seats} end, @timeout)
 
-  defp paste(node, error) do
+  defp paste(node, error, flags \\ []) do
     [_, line] = Regex.run(~r/`tiebeam (withdraw .+?)`/, error)
 
-    System.cmd(RustPeer.program(), String.split(line) ++ ["--cookie", "#{node.cookie}"],
+    System.cmd(RustPeer.program(), String.split(line) ++ flags ++ ["--cookie", "#{node.cookie}"],
       env: [{"ERL_EPMD_PORT", "#{Test.Epmd.port()}"}],
       stderr_to_stdout: true
     )
@@ -80,12 +80,19 @@ defmodule Tiebeam.StateMachine.WithdrawalTest do
     await_seats(lenient, [1, {:cancelled, 2}, 3])
     assert {:error, {:halted, error}} = seats(node)
     assert {output, 1} = paste(node, error)
-    assert output =~ "has applied this command"
+    assert output =~ "has applied this command, so it may"
+
+    :ok = Test.call(lenient, :sys, :suspend, [:tiebeam])
+    assert {output, 1} = paste(node, error, ["--timeout", "1"])
+    assert output =~ "nothing was done" or output =~ "timed out"
+    :ok = Test.call(lenient, :sys, :resume, [:tiebeam])
 
     Enum.each([lenient, node], &Test.stop_node/1)
     node = start(voters, name)
     eventually(fn -> seats(node) == {:error, {:halted, error}} end, @timeout)
-    assert paste(node, error) == {"withdrew {:cancel, 2}\nwithdrew {:book, 3}\n", 0}
+    # The CLI refuses while a stopped node is still listed.
+    withdrawn = {"withdrew {:cancel, 2}\nwithdrew {:book, 3}\n", 0}
+    eventually(fn -> paste(node, error) == withdrawn end, @timeout)
     await_seats(node, [1])
     assert {output, 1} = paste(node, error)
     assert output =~ "nothing was done"

@@ -8,7 +8,6 @@ use serde::Deserialize;
 use tiebeam_node::Term;
 use tiebeam_node::wire::elixir::inspect;
 use tiebeam_node::wire::value::{from_bytes, to_vec};
-use tracing::warn;
 
 use super::kv::refused;
 use crate::arguments::{MemberArguments, WithdrawArguments, seconds};
@@ -78,13 +77,14 @@ async fn check_replicas(arguments: &MemberArguments, revision: u64) -> Result<()
     let mut replicas = Vec::new();
     for Member { node, status, .. } in &members {
         if status == "alive" || status == "suspect" {
-            match replicas_of(node, arguments).await {
-                Ok(list) => replicas.extend(list.into_iter().map(|replica| (node, replica))),
-                Err(failure) => {
-                    let reason = failure.line().unwrap_or_default();
-                    warn!("failed to check the replicas of {node}: {reason}");
-                }
-            }
+            let list = replicas_of(node, arguments).await.map_err(|failure| {
+                let reason = failure.line().unwrap_or_default();
+                Failure::new(format!(
+                    "failed to check whether {node} has applied this command, so nothing was done: \
+                     {reason}; try again once it answers, or the cluster lists it as dead"
+                ))
+            })?;
+            replicas.extend(list.into_iter().map(|replica| (node, replica)));
         }
     }
     let text = format!("has halted at revision {revision}:");
