@@ -114,16 +114,15 @@ defmodule Tiebeam.Table.Machines do
 
   @doc """
   Returns false while a replica has yet to replay its log, so that a release which cannot do so stops
-  its rollout. Call it last: after a success, a new replica counts only if it fails.
+  its rollout. Call it last: a node that has passed keeps its traffic.
   """
   @spec replayed?(Tiebeam.name()) :: boolean
   def replayed?(cluster) do
     members = Table.members_of(cluster)
-    new? = not :ets.member(members, {:machines, :replayed})
-    behind? = &(&1.failure != nil or (new? and lag(Table.raft_of(cluster), &1) > 0))
+    replayed? = &(&1.has_run? or (&1.failure == nil and lag(Table.raft_of(cluster), &1) == 0))
 
-    Enum.all?(statuses(cluster), &(&1.has_run? or not behind?.(&1))) and
-      :ets.insert(members, {{:machines, :replayed}})
+    :ets.member(members, {:machines, :replayed}) or
+      (Enum.all?(statuses(cluster), replayed?) and :ets.insert(members, {{:machines, :replayed}}))
   end
 
   @doc """

@@ -178,7 +178,7 @@ defmodule Tiebeam.StateMachine.FailureTest do
     assert Task.await(waiting, 30_000) == {:ok, 0}
   end
 
-  test "only a replica that has never run keeps its node from serving" do
+  test "a running node keeps serving, even if its halted replica restarts" do
     replica = start()
     {:ok, 0} = Stock.query(:count, 30_000)
     eventually(fn -> passes?("serving") and passes?("ready") end)
@@ -189,16 +189,18 @@ defmodule Tiebeam.StateMachine.FailureTest do
     stop_supervised!(Stock)
     eventually(fn -> not :ets.member(Tiebeam.Table.members_of(@cluster), {:machine, Stock}) end)
     await_halt(start())
-    refute passes?("serving") or passes?("ready")
-
-    {:ok, _revision} = KV.delete(@cluster, "tiebeam/machine/stock/c/0/0", timeout: 30_000)
-    eventually(fn -> passes?("serving") and healthy?() end)
+    assert passes?("serving") and passes?("ready")
   end
 
   test "a node does not serve before its replica has replayed the log" do
     log([:clear])
-    start()
+    replica = start()
     refute passes?("serving") or passes?("ready")
+    await_halt(replica)
+    refute passes?("serving") or passes?("ready")
+
+    {:ok, _revision} = KV.delete(@cluster, "tiebeam/machine/stock/c/0/0", timeout: 30_000)
+    eventually(fn -> passes?("serving") and healthy?() end)
   end
 
   test "another's command halts the machine until its code can apply it" do

@@ -152,14 +152,14 @@ impl ClusterHandle {
     }
 
     /// Fails while a replica has yet to replay its log, so that a release which cannot do so stops
-    /// its rollout. Call it last: after a success, a new replica counts only if it fails.
+    /// its rollout. Call it last: a node that has passed keeps its traffic.
     pub(in crate::cluster) fn check_replayed(&self) -> Result<(), HealthError> {
         let has_served = self.node().extension::<HasServed>();
         let is_new = !has_served.0.load(Ordering::Relaxed);
         let is_behind = |(name, it): &(String, MachineStatus)| {
-            !it.has_run && (it.failure.is_some() || is_new && lag(self, name, it) > 0)
+            !it.has_run && (it.failure.is_some() || lag(self, name, it) > 0)
         };
-        if statuses(self).iter().any(is_behind) {
+        if is_new && statuses(self).iter().any(is_behind) {
             return Err(HealthError::Starting);
         }
         has_served.0.store(true, Ordering::Relaxed);

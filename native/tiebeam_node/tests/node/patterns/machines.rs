@@ -587,17 +587,14 @@ async fn extended_unknown_command_halts_a_replica_until_the_next_snapshot() {
     testing::eventually("the failed check", async || cluster.check_health().is_err()).await;
     assert_eq!(cluster.check_serving(), Ok(()));
 
-    // A replica that cannot replay the log stops its rollout.
+    // A running node keeps serving, even if its halted replica restarts.
     old.stop().await;
     drop(old);
     let old = cluster.machine("lenient").snapshot_every(2);
     let old = old.start(Partial::default).unwrap().timeout(DEADLINE);
     let pid = old.pid().clone();
-    testing::eventually("the failed probe", async || {
-        cluster.check_serving().is_err()
-    })
-    .await;
-    assert!(cluster.check_ready().is_err());
+    old.query(|_| ()).await.unwrap_err();
+    assert_eq!(cluster.check_serving(), Ok(()));
     // Other members read this entry.
     let listed = || cluster.registry().scope("tiebeam_failing").count();
     testing::eventually("the failing entry", async || listed() == 1).await;
@@ -609,6 +606,22 @@ async fn extended_unknown_command_halts_a_replica_until_the_next_snapshot() {
     assert_eq!(cluster.check_serving(), Ok(()));
     testing::eventually("the entry's removal", async || listed() == 0).await;
     assert_eq!(*old.pid(), pid);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_node_does_not_serve_before_its_replica_has_replayed_the_log() {
+    let (node, cluster) = single_node().await;
+    let kv = cluster.kv().timeout(DEADLINE);
+    let key = "tiebeam/machine/counters/c/0/0";
+    let batch = tiebeam_node::wire::value::to_vec(&vec![Count::Panic]).unwrap();
+    kv.put_term(key, &Term::binary(batch)).await.unwrap();
+    let machine = counters(&cluster);
+    let halted = machine.query(|_| ()).await;
+    assert!(matches!(halted, Err(LeadershipError::Halted(_))));
+    assert!(cluster.check_serving().is_err() && cluster.check_ready().is_err());
+    kv.delete(key).await.unwrap();
+    testing::eventually("the probe", async || cluster.check_serving().is_ok()).await;
     node.stop().await;
 }
 
