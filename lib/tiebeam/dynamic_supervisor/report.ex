@@ -133,6 +133,9 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp text(:unportable, children, text),
     do: "handed off #{children} with a value that may fail at its next use: #{text}"
 
+  defp text(:state_consumed, children, _cause),
+    do: "deleted the handoff state of #{children}, which exited normally while starting with it"
+
   defp text(:unanswered, children, _cause),
     do: "stopped #{children} with unanswered calls, which fail"
 

@@ -235,16 +235,16 @@ defmodule Tiebeam.DynamicSupervisor.StartsTest do
     end
   end
 
-  for step <- [:init, :continue] do
-    test "a normal exit consumes the state: #{step}", %{supervisor: supervisor} do
+  for step <- [:init, :continue], {reason, count} <- [normal: 0, shutdown: 1] do
+    test "only a normal exit consumes the state: #{reason} in #{step}", %{supervisor: supervisor} do
       {:ok, _pid} = start(supervisor, 1)
       assert call(supervisor, 1, :up) == {:ok, 1}
       intercept(unquote(step))
       move(supervisor)
       assert_receive {:starting, 1, pid}
       Counter.hook(nil)
-      unblock(pid, fn -> exit(:normal) end)
-      assert call(supervisor, 1, :get) == {:ok, 0}
+      unblock(pid, fn -> exit(unquote(reason)) end)
+      assert call(supervisor, 1, :get) == {:ok, unquote(count)}
     end
   end
 

@@ -71,6 +71,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
   @type notice ::
           (:recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
           | (:shutdown_cut_short | :casts_dropped | :crashed_with_state | :state_missing)
+          | :state_consumed
           | (:move_postponed | :moved_without_state | :started_without_state | :copy_stopped)
           | {:failing | :unreadable, failures :: non_neg_integer}
           | {:state_dropped, cause :: atom}

@@ -86,6 +86,8 @@ impl<'a> ExitFacts<'a> {
             (Phase::Start, _) if !(is_done && self.has_state) => self.failure(),
             (_, Atom("normal")) => Exit::Normal,
             (_, Atom("shutdown" | "killed")) if self.is_link_warned => Exit::Interrupted,
+            // A linked supervisor exits so when it gives up, as it does while a database is down.
+            (Phase::Start | Phase::Continue, Atom("shutdown")) if self.has_state => self.failure(),
             (_, Tagged("shutdown", "name_conflict")) => Exit::Displaced,
             (_, Tagged("shutdown", "registry_stopped" | "cluster_stopped")) => Exit::Interrupted,
             _ if is_done => Exit::Shutdown,
@@ -148,7 +150,7 @@ mod tests {
     fn a_start_with_a_state_may_end_normally() {
         for (reason, expected) in [
             (Atom("normal"), Exit::Normal),
-            (Atom("shutdown"), Exit::Shutdown),
+            (Atom("shutdown"), Exit::StartFailed),
             (Tagged("shutdown", "done"), Exit::Shutdown),
             (Tagged("shutdown", "no_database"), Exit::StartFailed),
             (Other, Exit::StartFailed),
@@ -157,6 +159,9 @@ mod tests {
             facts.has_state = true;
             assert_eq!(facts.classify(), expected, "{reason:?}");
         }
+        let mut facts = ExitFacts::new(Atom("shutdown"), Phase::Continue);
+        facts.has_state = true;
+        assert_eq!(facts.classify(), Exit::StartFailed);
     }
 
     #[test]

@@ -401,6 +401,7 @@ impl Driver {
             }
             Notice::Recovered => return drop(self.failing.remove(id)),
             Notice::StateMissing => return settings.node().losses().count(Loss::States(1)),
+            Notice::StateConsumed => Cause::StateConsumed,
             Notice::CrashedWithState => Cause::CrashedWithState,
             Notice::HandingOn => Cause::Relocating,
             Notice::GaveUp => Cause::GaveUp {

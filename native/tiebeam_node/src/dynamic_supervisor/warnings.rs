@@ -26,6 +26,7 @@ const MAX_EXAMPLES: usize = 5;
 pub(super) enum Cause {
     Crashed,
     CrashedWithState,
+    StateConsumed,
     Failing,
     Relocating,
     GaveUp { is_deleted: bool },
@@ -49,6 +50,9 @@ impl Cause {
             Self::Crashed => "children exited abnormally",
             Self::CrashedWithState => {
                 "lost the states of crashed children; each restarts without its state, if at all"
+            }
+            Self::StateConsumed => {
+                "deleted the handoff states of children that exited normally while starting"
             }
             Self::Failing => "children failed on this node, retrying with backoff",
             Self::Relocating => "failed to run children; moving their partitions to another node",

@@ -141,6 +141,8 @@ pub enum Notice {
     /// It has a handoff, but has restarted without its state. Count that loss: the node that has
     /// dropped the state may be gone.
     StateMissing,
+    /// It exited normally in its start, which has consumed its state.
+    StateConsumed,
     /// It crashed, and its state with it. Log that loss.
     CrashedWithState,
     /// It is killed while it stops, because its release timeout or the stop's time has run out.

@@ -45,7 +45,10 @@ impl Partition {
             }
             Record::Creating | Record::Stored => {
                 match exit {
-                    _ if consumes_state => self.forget_state(id),
+                    _ if consumes_state => {
+                        self.forget_state(id);
+                        self.notify(id, Notice::StateConsumed);
+                    }
                     Exit::Interrupted if had_state => self.drop_state(id, DropCause::Interrupted),
                     Exit::Displaced if had_state => self.drop_state(id, DropCause::Conflict),
                     Exit::Crashed if had_state => self.notify(id, Notice::CrashedWithState),

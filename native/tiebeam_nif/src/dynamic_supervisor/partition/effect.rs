@@ -44,8 +44,8 @@ mirror! {
         Unreadable(failures),
         StateDropped(cause),
         Recovered, HandingOn, GaveUp, TemporaryEnded, NotDeleted, CrashedWithState, StateMissing,
-        ShutdownCutShort, MovePostponed, MovedWithoutState, StartedWithoutState, CopyStopped,
-        CastsDropped,
+        StateConsumed, ShutdownCutShort, MovePostponed, MovedWithoutState, StartedWithoutState,
+        CopyStopped, CastsDropped,
     }
 }
 

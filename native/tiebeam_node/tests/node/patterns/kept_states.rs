@@ -125,7 +125,7 @@ async fn large_state_is_handed_off_and_deleted() {
 }
 
 /// A session that ends in `init` if it has expired, as it has after a move.
-struct Session(bool);
+struct Session(bool, &'static str);
 
 impl GenServer for Session {
     type Call = ();
@@ -134,7 +134,7 @@ impl GenServer for Session {
 
     async fn init(&mut self, _: &Process) -> Result<(), Term> {
         match self.0 {
-            true => Err(Term::atom("normal")),
+            true => Err(Term::atom(self.1)),
             false => Ok(()),
         }
     }
@@ -149,14 +149,27 @@ impl GenServer for Session {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn normal_exit_in_init_consumes_the_state() {
+async fn only_a_normal_exit_in_init_consumes_the_state() {
     let (node, cluster) = single_node().await;
     let sessions = cluster.dynamic_supervisor("sessions");
-    let sessions = sessions.factory("session", Session).handoff("session");
+    let ending = |has_expired: bool| Session(has_expired, "normal");
+    let sessions = sessions.factory("session", ending).handoff("session");
     let member = sessions.start().unwrap();
     let child = ClusterChild::new("session", &false);
     sessions.start_child(0, child).await.unwrap();
     with_deadline("the drain", member.drain()).await;
+
+    // A linked supervisor that gives up exits with this reason.
+    let failing = |has_expired: bool| Session(has_expired, "shutdown");
+    let bad = sessions.clone().factory("session", failing);
+    let member = bad.restarts(0, Duration::from_millis(20)).start().unwrap();
+    until("the kept state", || {
+        let health = cluster.check_health();
+        health.is_err_and(|error| error.to_string().contains(r#"stored state, in "sessions""#))
+    })
+    .await;
+    with_deadline("the drain", member.drain()).await;
+
     sessions.start().unwrap();
     assert!(!sessions.call::<_, bool>(0, &(), DEADLINE).await.unwrap());
     node.stop().await;

@@ -63,7 +63,7 @@ fn normal_exit_in_a_start_consumes_the_state() {
         let prune = StoreRequest::Prune(vec![Batch::new(vec![0], Vec::new())]);
         assert_eq!(store_request(&effects), Some(&prune));
         assert_eq!(starts_with_state(&effects), Some(false));
-        assert!(!effects.iter().any(|it| matches!(it, Effect::Notify(..))));
+        assert!(effects.contains(&Effect::Notify(id(0), Notice::StateConsumed)));
     }
 }
 
