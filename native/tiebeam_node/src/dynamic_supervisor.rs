@@ -144,8 +144,9 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// explicit [`Ring::rebalance`], children without a handoff move too, unless they are temporary.
 ///
 /// A moving child first finishes its callback and its deferred replies, while new requests wait.
-/// If a reply takes longer than a few seconds, the child meanwhile serves the calls that have at
-/// most 5 s of their timeout left. A call that is still open after 20 s (in a stop, 14 s) fails.
+/// If a reply takes longer than a few seconds, the child serves them again until it has been sent,
+/// and then also awaits the replies that it has deferred meanwhile. If one takes 18 s (in a stop,
+/// 12 s), the open calls fail, which is logged.
 ///
 /// Up to 16 children per partition start concurrently, and one that a caller is waiting for starts
 /// immediately. A slow `init` therefore does not delay other children, and can itself start or call

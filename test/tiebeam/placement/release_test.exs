@@ -74,10 +74,14 @@ defmodule Tiebeam.Placement.ReleaseTest do
     assert_receive {:drained, ^runner, {:state, {1, 3}}}
   end
 
-  @tag release_timeout: 4_000
-  test "beside a slow reply, only urgent calls are admitted", %{runner: runner} do
-    {poll, from} = poll(runner)
+  @tag release_timeout: 10_000
+  test "a move awaits what it has admitted, beside urgent calls only", %{runner: runner} do
+    {first, first_from} = poll(runner)
     send(runner, {:drain, :drain})
+    {poll, from} = poll(runner)
+    GenServer.reply(first_from, :goal)
+    assert reply(first) == {:reply, :goal}
+    eventually(fn -> :sys.get_state(runner).gate.admits == :urgent end)
     request(runner, :up)
     assert reply(request(runner, :up, 5_000)) == {:reply, 1}
     assert reply(request(runner, :up, 5_200)) == {:reply, 2}

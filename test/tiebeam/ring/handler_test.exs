@@ -209,11 +209,21 @@ defmodule Tiebeam.Ring.HandlerTest do
     end
 
     @tag :extended
-    test "a drain serves only urgent calls while it waits for a slow reply" do
+    test "a drain awaits what it has admitted, beside urgent calls only" do
       start(Plain)
+      {first, first_from} = defer()
+      drain = Task.async(fn -> Ring.drain(@ring, 60_000) end)
+      manager = Tiebeam.Placement.Manager.whereis(@cluster, :ring, "r")
+      release = fn -> :sys.get_state(manager).partitions.releases[0] end
+      eventually(fn -> match?(%{step: :replies}, release.()) end)
       {task, from} = defer()
-      drain = Task.async(fn -> Ring.drain(@ring) end)
-      eventually(fn -> Ring.members(@ring) == [] end)
+      GenServer.reply(first_from, :slow)
+      assert Task.await(first) == {:ok, :slow}
+      eventually(fn -> release.().urgent? end)
+
+      # A caller that does not say that it can wait is served.
+      read = fn _from, state -> {:reply, :read, state} end
+      assert GenServer.call(manager, {:ring_call, 0, :key, read}) == :read
       patient = Task.async(fn -> call(10) end)
       assert Ring.call(@ring, :key, 1, 8_000) == {:ok, 1}
       assert Ring.call(@ring, :key, 1, 5_200) == {:ok, 2}

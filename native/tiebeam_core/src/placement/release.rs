@@ -11,10 +11,11 @@
 //! | `Stop` | it is awaited within the [plan](crate::shutdown) | the release gives up |
 //!
 //! A held request must not time out because of a slow neighbour, such as a long poll. So a unit
-//! that could serve admits its casts and its [urgent](MAX_URGENT) calls, until the requests that
-//! were open have ended or count as stalled. Other calls may be just as slow, and wait for the next
-//! owner. The unit is then held once more, and only deferred replies that outlast that hold are
-//! abandoned. A callback is never cut short, unless a stop gives up.
+//! that could serve does, until the requests that were open have ended or count as stalled. If they
+//! have ended, those that it has admitted meanwhile may be just as slow. It then waits for these
+//! too, and admits only casts and [urgent](MAX_URGENT) calls. Last, it is held once more, and only
+//! deferred replies that outlast that hold are abandoned. A callback is never cut short, unless a
+//! stop gives up.
 //!
 //! # The host's contract
 //!
@@ -97,7 +98,7 @@ pub enum Action {
     Hold,
     /// Serve the held requests and the backlog again. Delete first what was stored of the state.
     Admit,
-    /// Like [`Action::Admit`], but hold each call that could be abandoned until it is
+    /// Follows [`Action::Admit`]. Hold each new call that could be abandoned until it is
     /// [urgent](MAX_URGENT).
     AdmitUrgent,
     /// Start no more of the backlog, if a next owner can fetch it.
@@ -127,6 +128,8 @@ enum Phase {
     Holding,
     /// The unit serves until the requests that outlasted the first hold have ended.
     Serving,
+    /// It serves only urgent calls, until those that it has admitted meanwhile have ended.
+    Finishing,
     HoldingAgain,
     Taking,
     Storing,
@@ -147,7 +150,7 @@ pub struct Release {
     /// answers, except while the state is taken.
     wasted: Duration,
     phase: Phase,
-    /// When the current hold began.
+    /// When the current hold began, or the wait for the calls that were admitted after it.
     held_at: Instant,
     is_waiting: bool,
     /// When the current phase acts next. A stop's plan may end it sooner.
@@ -207,7 +210,7 @@ impl Release {
 
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
-        use Phase::{Holding, HoldingAgain, Serving, Storing, Taking};
+        use Phase::{Finishing, Holding, HoldingAgain, Serving, Storing, Taking};
         match (event, self.phase) {
             (Event::Escalated(mode), _) => self.escalate(now, mode, actions),
             (Event::Progress, phase) => {
@@ -221,7 +224,14 @@ impl Release {
                 self.timer.get_or_insert((now, Timer::Admit));
             }
             (Event::Waiting, HoldingAgain) => self.is_waiting = true,
-            (Event::Finished, Serving) => {
+            // Serving on would undo a stop's shedding.
+            (Event::Finished, Serving) if self.progress.is_none() || self.shed_at.is_some() => {
+                self.progress.iter_mut().for_each(|it| it.record(now));
+                (self.phase, self.held_at) = (Finishing, now);
+                self.limit_serving(now);
+                actions.push(Action::AdmitUrgent);
+            }
+            (Event::Finished, Serving | Finishing) => {
                 self.progress.iter_mut().for_each(|it| it.record(now));
                 self.hold(now, HoldingAgain, actions);
             }
@@ -266,7 +276,7 @@ impl Release {
                 self.timer = Some((self.held_at + self.wait(MAX_FINISH), Timer::PassOn));
             }
             Phase::Taking | Phase::Storing => self.timer = None,
-            Phase::Serving => self.limit_serving(now),
+            Phase::Serving | Phase::Finishing => self.limit_serving(now),
             Phase::Postponed => self.hold(now, Phase::Holding, actions),
             Phase::Stopping => self.limit_exit(),
             _ => {}
@@ -413,7 +423,7 @@ impl Release {
             Timer::Admit => {
                 self.phase = Phase::Serving;
                 self.limit_serving(now);
-                actions.push(Action::AdmitUrgent);
+                actions.push(Action::Admit);
             }
             Timer::Hold if self.phase == Phase::Postponed => {
                 self.hold(now, Phase::Holding, actions);

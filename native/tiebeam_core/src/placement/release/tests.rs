@@ -98,10 +98,14 @@ fn an_escalated_move_is_not_declined() {
 
 #[test]
 fn a_long_poll_holds_no_request_for_its_default_timeout() {
-    let drain = play(CHILD, Mode::Drain, &[(1, Waiting), (9000, Finished)]);
-    let first = [(0, Hold), (2000, PassOn), (3500, AdmitUrgent)];
-    let last = [(9000, Hold), (9000, PassOn), (11_000, Abandon)];
-    assert_eq!(drain, [first, last].concat());
+    let events = [(1, Waiting), (9000, Finished), (9001, Finished)];
+    let drain = play(CHILD, Mode::Drain, &events);
+    let first = [(0, Hold), (2000, PassOn), (3500, Admit)];
+    let last = [(9001, Hold), (9001, PassOn), (11_001, Abandon)];
+    assert_eq!(
+        drain,
+        [&first[..], &[(9000, AdmitUrgent)], &last[..]].concat()
+    );
     let endless = play(CHILD, Mode::Drain, &[(1, Waiting)]);
     assert_eq!(endless.last(), Some(&(20_000, Abandon)));
     let handler = play(CHILD, Mode::Drain, &[(1, Waiting), (18_001, Waiting)]);
@@ -135,18 +139,23 @@ fn a_reply_of_ten_seconds_is_awaited_late_in_a_stop_too() {
         elapsed: Duration::from_secs(30),
         ..StopPlan::default()
     });
-    let events = [(1, Waiting), (10_000, Finished), (10_001, Finished)];
+    let events = [
+        (1, Waiting),
+        (10_000, Finished),
+        (20_000, Finished),
+        (20_001, Finished),
+    ];
     for mode in [Mode::Drain, STOP, later] {
         let log = play(CHILD, mode, &events);
-        let times = [Admit, Abandon, TakeState].map(|action| time_of(&log, action));
-        assert_eq!(times, [None, None, Some(10_001)], "{mode:?}");
+        let times = [AdmitUrgent, Abandon, TakeState].map(|action| time_of(&log, action));
+        assert_eq!(times, [Some(10_000), None, Some(20_001)], "{mode:?}");
     }
 }
 
 #[test]
 fn a_unit_that_was_busy_serves_as_soon_as_it_can() {
     let log = play(CHILD, Mode::Drain, &[(9000, Waiting)]);
-    assert_eq!(time_of(&log, AdmitUrgent), Some(9000));
+    assert_eq!(time_of(&log, Admit), Some(9000));
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(super) enum Request {
     BlockConcurrently,
     /// Blocks in a spawned task, which then replies.
     BlockInTask,
+    /// Counts a job, and replies from a task after this many milliseconds.
+    ReplyAfter(u64),
     /// Blocks, then increments another child.
     BlockAndCall(u32),
 }
@@ -185,6 +187,15 @@ impl GenServer for Probe {
             Request::BlockInTask => {
                 let from = from.clone();
                 tokio::spawn(async move { from.reply(&block.await) });
+                return Answer::Later;
+            }
+            Request::ReplyAfter(millis) => {
+                self.control.jobs.fetch_add(1, SeqCst);
+                let from = from.clone();
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(millis)).await;
+                    from.reply(&0_u64)
+                });
                 return Answer::Later;
             }
             Request::BlockAndCall(id) => {

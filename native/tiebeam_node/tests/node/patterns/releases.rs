@@ -52,7 +52,7 @@ async fn busy_child_does_not_block_siblings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn extended_slow_reply_delays_a_stop_but_no_urgent_call() {
+async fn extended_long_poll_delays_a_stop_but_no_other_call() {
     let (node, cluster) = single_node().await;
     let (supervisor, control) = probes(&cluster, "polled");
     let member = supervisor.start().unwrap();
@@ -62,30 +62,51 @@ async fn extended_slow_reply_delays_a_stop_but_no_urgent_call() {
     let stop = tokio::spawn(async move { member.drain().await });
     // Only a call that has been held takes this long.
     let mut count = 1;
-    let urgent = async |timeout| {
-        let reply =
-            supervisor.call::<_, u64>(0, &Request::Increment, Duration::from_millis(timeout));
-        reply.await.unwrap()
-    };
     with_deadline("a held call", async {
         loop {
             let sent = std::time::Instant::now();
             count += 1;
-            assert_eq!(urgent(8_000).await, count);
+            assert_eq!(increment(&supervisor, 0).await, count);
             if sent.elapsed() > Duration::from_secs(1) {
                 break;
             }
         }
     })
     .await;
-    let patient = spawn_call(&supervisor, 0, Request::Increment);
-    assert_eq!(urgent(5_300).await, count + 1);
-    assert!(!stop.is_finished() && !patient.is_finished());
+    assert!(!stop.is_finished());
     control.unblock();
     poll.await.unwrap().unwrap();
     with_deadline("the stop", stop).await.unwrap();
     supervisor.start().unwrap();
-    assert_eq!(patient.await.unwrap().unwrap(), count + 2);
+    assert_eq!(increment(&supervisor, 0).await, count + 1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extended_stop_awaits_the_slow_calls_that_it_has_admitted() {
+    let (node, cluster) = single_node().await;
+    let (supervisor, control) = probes(&cluster, "slow");
+    let member = supervisor.start().unwrap();
+    add(&supervisor, 0, "stateful", Restart::Permanent).await;
+    let poll = spawn_call(&supervisor, 0, Request::BlockInTask);
+    control.await_blocked(1).await;
+    let stop = tokio::spawn(async move { member.drain().await });
+    with_deadline("a held call", async {
+        loop {
+            let sent = std::time::Instant::now();
+            increment(&supervisor, 0).await;
+            if sent.elapsed() > Duration::from_secs(1) {
+                break;
+            }
+        }
+    })
+    .await;
+    let slow = spawn_call(&supervisor, 0, Request::ReplyAfter(4_000));
+    until("the slow call", || control.jobs.load(SeqCst) == 1).await;
+    control.unblock();
+    poll.await.unwrap().unwrap();
+    assert_eq!(slow.await.unwrap().unwrap(), 0);
+    with_deadline("the stop", stop).await.unwrap();
     node.stop().await;
 }
 
