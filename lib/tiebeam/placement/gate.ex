@@ -36,6 +36,9 @@ defmodule Tiebeam.Placement.Gate do
   # Maximum number of held requests. Further callers time out, or retry when the gate exits.
   @max_held 10_000
 
+  # The core's `STALE_AGE`, in milliseconds.
+  @stale_age 12_000
+
   @enforce_keys [:server, :lease, :observable?]
   defstruct @enforce_keys ++
               [
@@ -71,7 +74,9 @@ defmodule Tiebeam.Placement.Gate do
           sent: non_neg_integer,
           senders: %{reference => true},
           pending: %{
-            pos_integer => {GenServer.from(), receipt :: GenServer.from(), timer :: reference}
+            pos_integer =>
+              {GenServer.from(), receipt :: GenServer.from(), timer :: reference,
+               since :: integer}
           }
         }
 
@@ -132,7 +137,8 @@ defmodule Tiebeam.Placement.Gate do
     caller = if gate.observable?, do: caller, else: self()
     send(gate.server, gen_call({caller, [alias_tag(gate.alias) | number]}, request))
     timer = Process.send_after(self(), {__MODULE__, :expired, number}, timeout)
-    %{gate | sent: number, pending: Map.put(gate.pending, number, {from, receipt, timer})}
+    call = {from, receipt, timer, System.monotonic_time(:millisecond)}
+    %{gate | sent: number, pending: Map.put(gate.pending, number, call)}
   end
 
   defp forward(gate, {:"$tiebeam_cast", receipt, _timeout, request}, from),
@@ -235,7 +241,7 @@ defmodule Tiebeam.Placement.Gate do
   def handle_info(%{alias: alias} = gate, {[alias_tag(alias) | number], reply} = message)
       when is_map_key(gate.pending, number) do
     if Lease.valid?(gate.lease) do
-      {{from, _receipt, timer}, pending} = Map.pop!(gate.pending, number)
+      {{from, _receipt, timer, _since}, pending} = Map.pop!(gate.pending, number)
       Process.cancel_timer(timer, async: true, info: false)
       reply(%{gate | pending: pending}, from, reply)
     else
@@ -256,8 +262,11 @@ defmodule Tiebeam.Placement.Gate do
   # call was undelivered.
   def handle_info(gate, {__MODULE__, :expired, number}) do
     case Map.pop(gate.pending, number) do
-      {{_from, receipt, _timer}, pending} -> reply(%{gate | pending: pending}, receipt, :received)
-      {nil, _pending} -> gate
+      {{_from, receipt, _timer, _since}, pending} ->
+        reply(%{gate | pending: pending}, receipt, :received)
+
+      {nil, _pending} ->
+        gate
     end
   end
 
@@ -279,6 +288,13 @@ defmodule Tiebeam.Placement.Gate do
   def open_calls(gate, last),
     do: Enum.count(gate.pending, fn {number, _call} -> number <= last end)
 
+  @doc "Returns whether each open call is old enough to be a long poll."
+  @spec stale?(t) :: boolean
+  def stale?(gate) do
+    latest = System.monotonic_time(:millisecond) - @stale_age
+    Enum.all?(gate.pending, fn {_number, {_from, _receipt, _timer, since}} -> since <= latest end)
+  end
+
   @doc "Returns whether no caller is waiting for the reply to a forwarded call."
   @spec idle?(t) :: boolean
   def idle?(gate), do: gate.pending == %{}
@@ -298,7 +314,7 @@ defmodule Tiebeam.Placement.Gate do
     gate = gate |> stop_admitting() |> replay() |> read_mailbox()
     taken = if gate.observable?, do: gate.taken, else: gate.sent
 
-    for {number, {_from, receipt, _timer}} <- gate.pending,
+    for {number, {_from, receipt, _timer, _since}} <- gate.pending,
         number <= taken,
         do: GenServer.reply(receipt, :received)
 

@@ -98,6 +98,18 @@ defmodule Tiebeam.Placement.ReleaseTest do
     assert_receive {:drained, ^runner, {:state, {1, 0}}}
   end
 
+  test "a later unit of a stop does not wait anew for an old poll", %{runner: runner} do
+    poll(runner)
+
+    :sys.replace_state(runner, fn state ->
+      age = fn {number, call} -> {number, put_elem(call, 3, elem(call, 3) - 14_000)} end
+      update_in(state.gate.pending, &Map.new(&1, age))
+    end)
+
+    send(runner, {:drain, {:stop, %{grace_period: 100_000, elapsed: 14_000, stalled: 0}}})
+    assert_receive {:drained, ^runner, {:state, {1, 0}}}, 12_000
+  end
+
   @tag release_timeout: 200
   test "only a stop gives up on a hung child", %{runner: runner, child: child} do
     block(child, 1)

@@ -40,6 +40,9 @@ pub const MAX_FINISH: Duration = Duration::from_secs(2);
 /// A call is *urgent* once at most this much of its timeout is left, which is a caller's default.
 pub const MAX_URGENT: Duration = Duration::from_secs(5);
 
+/// A call that has been open for this long is taken for a long poll: see [`Event::Stale`].
+pub const STALE_AGE: Duration = Duration::from_secs(12);
+
 /// How long a unit serves at least, so that it starts the requests that were held.
 const MIN_SERVING: Duration = Duration::from_millis(200);
 
@@ -81,6 +84,9 @@ pub enum Event {
     /// After [`Action::Hold`], no request is queued or open. After either kind of admission, those
     /// that were open then have ended.
     Finished,
+    /// Optional, right after [`Action::Admit`]: each open call has reached [`STALE_AGE`]. The units
+    /// of a stop share their wait for such calls, so that long polls do not add up.
+    Stale,
     /// The reply to [`Action::TakeState`].
     Taken,
     /// The reply to [`Action::Store`].
@@ -224,6 +230,11 @@ impl Release {
                 self.timer.get_or_insert((now, Timer::Admit));
             }
             (Event::Waiting, HoldingAgain) => self.is_waiting = true,
+            (Event::Stale, Serving) => {
+                if let (Some(progress), None) = (self.progress, self.settings.timeout) {
+                    self.limit_serving_after(now, progress.plan(now).elapsed);
+                }
+            }
             // Serving on would undo a stop's shedding.
             (Event::Finished, Serving) if self.progress.is_none() || self.shed_at.is_some() => {
                 self.progress.iter_mut().for_each(|it| it.record(now));
@@ -309,7 +320,12 @@ impl Release {
     /// hold a third of the time that it waits for progress. Each unit gets the rest anew,
     /// because its calls were admitted while earlier units stopped.
     fn limit_serving(&mut self, now: Instant) {
-        let held = now.since(self.held_at);
+        self.limit_serving_after(now, Duration::ZERO);
+    }
+
+    /// Counts at least `waited` as spent.
+    fn limit_serving_after(&mut self, now: Instant, waited: Duration) {
+        let held = now.since(self.held_at).max(waited);
         let left = match (self.progress, self.settings.timeout) {
             (None, timeout) => timeout.unwrap_or(STALL_TIMEOUT).minus(held),
             (Some(progress), _) => {

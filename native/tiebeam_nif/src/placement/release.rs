@@ -25,7 +25,9 @@ mirror! {
 }
 
 mirror! {
-    decode Event { Woke, Progress, Waiting, Finished, Taken, Stored, Failed, Escalated(mode), }
+    decode Event {
+        Woke, Progress, Waiting, Finished, Stale, Taken, Stored, Failed, Escalated(mode),
+    }
 }
 
 mirror! {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tiebeam_core::placement::release::MAX_URGENT;
+use tiebeam_core::placement::release::{MAX_URGENT, STALE_AGE};
 use tiebeam_wire::{Map, Pid, Term};
 use tokio::time::{Instant, timeout_at};
 
@@ -64,8 +64,8 @@ struct Calls {
     held: Option<Vec<Held>>,
     /// Whether casts and urgent calls pass nevertheless.
     admits_urgent: bool,
-    /// Calls whose replies the server has deferred, with the deadlines of their callers.
-    deferred: Vec<(ReplyTo, Instant)>,
+    /// Calls whose replies the server has deferred, with the deadlines of their callers, and since when.
+    deferred: Vec<(ReplyTo, Instant, Instant)>,
     /// Whether a release no longer waits for them.
     is_abandoned: bool,
 }
@@ -125,7 +125,7 @@ impl Gate {
     pub(crate) fn owes_replies(&self) -> bool {
         let (calls, now) = (self.calls.lock(), Instant::now());
         let mut deferred = calls.deferred.iter();
-        deferred.any(|(from, deadline)| now < *deadline && !from.is_closed())
+        deferred.any(|(from, deadline, _)| now < *deadline && !from.is_closed())
     }
 
     /// Whether a call would fail if the server stopped now.
@@ -138,6 +138,15 @@ impl Gate {
         self.keeps_final_state.store(true, Ordering::Release);
     }
 
+    /// Whether each open call is old enough to be a long poll.
+    fn is_stale(&self) -> bool {
+        let (calls, now) = (self.calls.lock(), Instant::now());
+        let mut deferred = calls.deferred.iter();
+        deferred.all(|(from, deadline, since)| {
+            now >= *deadline || from.is_closed() || now >= *since + std_duration(STALE_AGE)
+        })
+    }
+
     fn awaits_replies(&self) -> bool {
         self.owes_replies() && !self.calls.lock().is_abandoned
     }
@@ -146,7 +155,7 @@ impl Gate {
     fn replied(&self) -> impl Future<Output = ()> + use<> {
         let deferred = self.calls.lock().deferred.clone();
         async {
-            for (from, deadline) in deferred {
+            for (from, deadline, _) in deferred {
                 let _ = timeout_at(deadline, from.closed()).await;
             }
         }
@@ -227,9 +236,9 @@ impl Gate {
         // Pruning only before the vector grows keeps the cost constant per call.
         if deferred.len() == deferred.capacity() {
             let now = Instant::now();
-            deferred.retain(|(from, deadline)| now < *deadline && !from.is_closed());
+            deferred.retain(|(from, deadline, _)| now < *deadline && !from.is_closed());
             deferred.reserve(deferred.len());
         }
-        deferred.push((from.observer(), deadline));
+        deferred.push((from.observer(), deadline, Instant::now()));
     }
 }

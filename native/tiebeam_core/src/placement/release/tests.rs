@@ -153,6 +153,19 @@ fn a_reply_of_ten_seconds_is_awaited_late_in_a_stop_too() {
 }
 
 #[test]
+fn long_polls_cost_a_stop_their_time_once() {
+    let later = Mode::Stop(StopPlan {
+        elapsed: Duration::from_secs(14),
+        ..StopPlan::default()
+    });
+    let events = [(1, Waiting), (3501, Event::Stale)];
+    for (mode, abandoned) in [(Mode::Drain, 20_000), (STOP, 14_000), (later, 5701)] {
+        let log = play(CHILD, mode, &events);
+        assert_eq!(time_of(&log, Abandon), Some(abandoned), "{mode:?}");
+    }
+}
+
+#[test]
 fn a_unit_that_was_busy_serves_as_soon_as_it_can() {
     let log = play(CHILD, Mode::Drain, &[(9000, Waiting)]);
     assert_eq!(time_of(&log, Admit), Some(9000));

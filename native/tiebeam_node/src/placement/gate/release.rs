@@ -76,6 +76,9 @@ impl<'a> Draining<'a> {
                     self.begin(finish(server, gate, freezes));
                 }
                 Action::Admit => {
+                    if gate.is_stale() {
+                        watcher.report(Event::Stale);
+                    }
                     let replied = gate.replied();
                     self.admit();
                     self.begin(async {
