@@ -101,6 +101,7 @@ defmodule Tiebeam.RegistryTest do
             {Registry, :whereis, ["n"]},
             {Registry, :lookup, ["n"]},
             {Registry, :registered?, ["n"]},
+            {Registry, :await, ["n"]},
             {Registry, :count, []},
             {Registry, :names, []},
             {Registry, :names_of, [self()]},
@@ -124,7 +125,6 @@ defmodule Tiebeam.RegistryTest do
             {Registry, :unregister, ["n"]},
             {Registry, :update_meta, ["n", 1]},
             {Registry, :update_meta, ["n", & &1]},
-            {Registry, :await, ["n"]},
             {Group, :join, ["g", self(), nil]},
             {Group, :leave, ["g", self()]}
           ] do
