@@ -52,6 +52,31 @@ defmodule Support.Names do
         do: group
   end
 
+  @doc """
+  Joins a group and replaces a holder while the process table is full. Returns both replies, and
+  the holder's exit reason.
+  """
+  def at_process_limit(cluster) do
+    # The first round loads the code.
+    for full? <- [false, true] do
+      {holder, monitor} = spawn_monitor(Process, :sleep, [:infinity])
+      :ok = Tiebeam.Registry.register(cluster, full?, holder, nil, on_conflict: :exit)
+      fillers = if full?, do: fill_process_table([]), else: []
+      joined = Tiebeam.Group.join(cluster, full?, self())
+      replaced = Tiebeam.Registry.register(cluster, full?, self(), nil, replace: true)
+      reason = receive do: ({:DOWN, ^monitor, :process, _pid, reason} -> reason)
+      for pid <- fillers, do: Process.exit(pid, :kill)
+      {joined, replaced, reason}
+    end
+    |> List.last()
+  end
+
+  defp fill_process_table(pids) do
+    if :erlang.system_info(:process_count) < :erlang.system_info(:process_limit),
+      do: fill_process_table([spawn(Process, :sleep, [:infinity]) | pids]),
+      else: pids
+  end
+
   @doc "A function for `:resolve`: keeps the process on the node whose name comes last."
   def last_node(_scope, _name, {one, _}, {other, _}), do: Enum.max_by([one, other], &node/1)
 

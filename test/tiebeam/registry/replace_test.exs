@@ -81,6 +81,18 @@ defmodule Tiebeam.Registry.ReplaceTest do
   end
 
   @tag :extended
+  test "joins and replacements work while the process table is full" do
+    peer = BeamMember.start(Net.name("b"), args: ["+P", "1024"])
+    Beam.on(peer, :logger, :set_primary_config, [:level, :none])
+    server = Beam.on(peer, Process, :whereis, [:tiebeam])
+
+    assert {:ok, :ok, {:shutdown, {:name_conflict, true, _holder}}} =
+             Beam.on(peer, Names, :at_process_limit, [@cluster])
+
+    assert Beam.on(peer, Process, :whereis, [:tiebeam]) == server
+  end
+
+  @tag :extended
   test "a holder whose node hangs is replaced, and does not return" do
     [a, b, c] = start(3)
     old = register(b, replace: true)

@@ -24,6 +24,11 @@ defmodule Tiebeam.Registry.Conflicts.Loser do
   def stop(cluster, pid, name, winner, replaced? \\ false) do
     spawn(__MODULE__, :run, [cluster, pid, name, winner, replaced?])
     :ok
+  rescue
+    # The process table is full, and the cluster server cannot wait for a graceful stop.
+    SystemLimitError ->
+      Process.exit(pid, {:shutdown, {:name_conflict, name, winner}})
+      :ok
   end
 
   @doc false

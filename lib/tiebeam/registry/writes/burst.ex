@@ -23,9 +23,16 @@ defmodule Tiebeam.Registry.Writes.Burst do
   def add(%{size: size} = burst) when size + 1 >= @max_size, do: {:full, burst}
 
   def add(%{size: size} = burst) do
-    if size + 1 == burst.expected, do: spawn(:erlang, :send, [self(), :flush_batch])
+    if size + 1 == burst.expected, do: flush_after_callers()
     timer = burst.timer || Process.send_after(self(), :burst_timeout, @max_delay)
     {:wait, %{burst | size: size + 1, timer: timer}}
+  end
+
+  defp flush_after_callers do
+    spawn(:erlang, :send, [self(), :flush_batch])
+  rescue
+    # The process table is full, so the timer ends the batch.
+    SystemLimitError -> nil
   end
 
   @doc "Stops expecting the callers that did not come."
