@@ -88,8 +88,7 @@ defmodule Tiebeam.Registry.Writes.Eventual do
              do: update_meta(cluster, scope, name, fun)
 
       nil ->
-        with :ok <- if(is_atom(scope), do: :ok, else: Name.check_scope(scope)),
-             do: {:error, :unknown}
+        {:error, :unknown}
     end
   end
 end
