@@ -56,6 +56,28 @@ defmodule Tiebeam.Registry.JoinTest do
     end
   end
 
+  test "a batch expects equally fast callers, but none that is slower than another" do
+    {:ok, request} = Registry.Writes.Request.new(:join, :default, "g", self())
+
+    expected = fn batches ->
+      Enum.reduce(batches, %Registry.Writes.Burst{}, fn callers, burst ->
+        messages = for caller <- callers, do: {:"$gen_call", {caller, make_ref()}, request}
+        Registry.Writes.Burst.finish(%{burst | timer: make_ref()}, messages)
+      end).expected
+    end
+
+    [fast, slow | _] = callers = for _ <- 1..16, do: idle()
+    assert expected.(List.duplicate(callers, 10)) == 16
+    assert expected.([[fast], [fast], [fast, slow]]) == 1
+
+    assert expected.([
+             [fast],
+             [fast] | for(other <- tl(callers), batch <- [[fast], [fast, other]], do: batch)
+           ]) == 1
+
+    assert expected.(Enum.chunk_every(callers, 1)) == 1
+  end
+
   test "a join is indexed on return where a registry or a watch follows its scope" do
     start_supervised!({GlobalRegistry, name: Topics, cluster: @cluster, keys: :duplicate})
     {:ok, watch, []} = Services.watch(@cluster, scope: :apis)

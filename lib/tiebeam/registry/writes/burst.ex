@@ -5,7 +5,7 @@ defmodule Tiebeam.Registry.Writes.Burst do
   #
   # A batch waits for as many callers as the previous one had, or for a timer. It then waits for a
   # process of normal priority, which lets all runnable callers join it. A lone caller thus waits
-  # for no timer, except once after a burst.
+  # for no timer, except once after a burst. Nor does a caller wait for others that are slower.
 
   import Tiebeam.OTP, only: :macros
   import Tiebeam.Registry.Writes.Request, only: :macros
@@ -16,7 +16,8 @@ defmodule Tiebeam.Registry.Writes.Burst do
   # Maximum number of requests per batch: one turn's messages.
   @max_size 64
 
-  defstruct size: 0, expected: 1, timer: nil
+  # `callers` has those of the latest requests, newest first.
+  defstruct size: 0, expected: 1, timer: nil, callers: []
 
   @doc "Counts a batched request. The server gets `:flush_batch` or `:burst_timeout` for it."
   @spec add(struct) :: {:wait | :full, struct}
@@ -45,7 +46,16 @@ defmodule Tiebeam.Registry.Writes.Burst do
 
   def finish(burst, messages) do
     Process.cancel_timer(burst.timer, async: true, info: false)
-    size = Enum.count(messages, &match?(gen_call(_from, request(batch?: true)), &1))
-    %__MODULE__{expected: max(burst.expected, size)}
+    batch = for gen_call({caller, _tag}, request(batch?: true)) <- messages, do: caller
+    callers = Enum.take(Enum.reverse(batch, burst.callers), @max_size)
+    %__MODULE__{expected: limit(max(burst.expected, length(batch)), callers), callers: callers}
+  end
+
+  # A caller that makes one in n requests can expect n callers in a batch.
+  defp limit(1, _callers), do: 1
+
+  defp limit(expected, callers) do
+    most = callers |> Enum.frequencies() |> Map.values() |> Enum.max(fn -> 1 end)
+    max(min(expected, div(length(callers), most)), 1)
   end
 end
