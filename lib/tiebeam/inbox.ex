@@ -52,21 +52,14 @@ defmodule Tiebeam.Inbox do
            {sender :: binary, copy :: non_neg_integer, oldest :: non_neg_integer}, term}
 
   @doc """
-  Calls `handle` with the message and the state, and returns the new state, or a failure. For a
-  duplicate, returns the state unchanged, so **a success must have the form of `state`.** To return
-  the result from `c:GenServer.handle_call/3` as it is, pass the whole reply as the state:
-
-      def handle_call({:"$tiebeam_delivery", _id, _message} = delivery, _from, sent) do
-        Tiebeam.Inbox.handle(MyApp.Cluster, delivery, {:reply, :ok, sent}, fn
-          address, {:reply, :ok, sent} when is_binary(address) -> {:reply, :ok, [address | sent]}
-          _other, {:reply, :ok, sent} -> {:reply, {:reject, :no_address}, sent}
-        end)
-      end
+  Calls `handle` with the message and the state, and returns its result: the new state, or
+  `{:reply, reply, state}`. For a duplicate, returns the state unchanged, as `{:reply, :ok, state}`
+  if the function's last success had that form.
 
   Only a success is recorded, so a message that failed is handled again even if the reply to its
   sender is lost. `handle` reports a failure by raising, or by returning the reply for it, such as
-  `{:error, reason}` or `{:reject, reason}`. That reply may also take the place of `:ok` in a state
-  such as `{:ok, sent}` or `{:reply, :ok, sent}`.
+  `{:error, reason}` or `{:reject, reason}`. A failure may come with a state, as `{reply, state}` or
+  `{:reply, reply, state}`.
   """
   @spec handle(Tiebeam.name(), delivery, state, (message :: term, state -> result)) ::
           state | result
@@ -77,12 +70,29 @@ defmodule Tiebeam.Inbox do
 
     if Native.inbox_is_new(inbox, sender, copy, oldest) do
       result = handle.(message, state)
-      unless failure?(result), do: Native.inbox_handled(inbox, sender, copy)
+
+      unless failure?(result) do
+        record_form(handle, reply?(result))
+        Native.inbox_handled(inbox, sender, copy)
+      end
+
       result
     else
-      state
+      if replies?(handle) and not reply?(state), do: {:reply, :ok, state}, else: state
     end
   end
+
+  defp reply?(term), do: is_tuple(term) and tuple_size(term) > 2 and elem(term, 0) == :reply
+
+  # Like the inbox, this record outlives the receiver.
+  defp record_form(handle, reply?) do
+    if replies?(handle) != reply?, do: :persistent_term.put(form_key(handle), reply?)
+  end
+
+  defp replies?(handle), do: :persistent_term.get(form_key(handle), false)
+
+  defp form_key(handle),
+    do: {__MODULE__, Function.info(handle, :module), Function.info(handle, :name)}
 
   # Mistaking a state for a failure costs at most a duplicate, whereas the reverse loses a message.
   defp failure?(result) when elem(result, 0) == :reply and tuple_size(result) > 2,

@@ -184,12 +184,25 @@ defmodule Tiebeam.OutboxTest do
     assert handle.(:again) == :duplicate
   end
 
-  test "an inbox returns each documented form of a state for a duplicate" do
+  test "an inbox does not wrap a state that has the form of a result" do
     for wrap <- [& &1, &{:ok, &1}, &{:reply, :ok, &1}] do
       delivery = {:"$tiebeam_delivery", {:crypto.strong_rand_bytes(16), 1, 0}, :tea}
       handle = &Inbox.handle(@cluster, delivery, wrap.(&1), fn :tea, _state -> wrap.(&1 + 1) end)
       assert handle.(0) == wrap.(1)
       assert handle.(1) == wrap.(1)
+    end
+  end
+
+  test "an inbox returns a duplicate's state in the form of the function's results" do
+    for {handle, duplicate} <- [
+          {fn :tea, count -> count + 1 end, 1},
+          {fn :tea, count -> {:reply, :ok, count + 1} end, {:reply, :ok, 1}},
+          {fn :tea, count -> {:reply, :ok, count + 1, :hibernate} end, {:reply, :ok, 1}}
+        ] do
+      delivery = {:"$tiebeam_delivery", {:crypto.strong_rand_bytes(16), 1, 0}, :tea}
+      first = Task.async(fn -> Inbox.handle(@cluster, delivery, 0, handle) end)
+      assert Task.await(first, :infinity) == handle.(:tea, 0)
+      assert Inbox.handle(@cluster, delivery, 1, handle) == duplicate
     end
   end
 
