@@ -42,24 +42,28 @@ macro_rules! mutant {
 type Pinned = ((&'static str, Mutant), Rule, u64);
 
 const SUPERVISOR_MUTANTS: &[Pinned] = &[
-    (mutant!(raft, LapseDestroys), Rule::Suspension, 1),
-    (mutant!(raft, StallCounted), Rule::Suspension, 6781),
+    (mutant!(raft, LapseDestroys), Rule::Suspension, 21),
+    (mutant!(raft, StallCounted), Rule::Suspension, 8861),
     (mutant!(partition, IgnoresSuspend), Rule::Suspension, 61),
     (mutant!(raft, UnfencedWrite), Rule::Fencing, 708),
-    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 4449),
+    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 6389),
     (mutant!(partition, IgnoresReservation), Rule::Fencing, 60),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
-    (mutant!(replica, ExitEndsOlderCopy), Rule::Retention, 35),
-    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 94),
-    (mutant!(replica, DatesStartsLate), Rule::Durability, 614),
+    (mutant!(replica, ExitEndsOlderCopy), Rule::Retention, 75),
+    (mutant!(partition, AcceptsLateRequests), Rule::Fencing, 134),
+    (mutant!(replica, DatesStartsLate), Rule::Durability, 694),
     (mutant!(partition, MovesTemporary), Rule::Join, 1480),
     (mutant!(replica, NoSync), Rule::Handoff, 4015),
-    (mutant!(replica, RepliesEarly), Rule::Durability, 554),
+    (mutant!(replica, RepliesEarly), Rule::Durability, 1194),
     (mutant!(replica, LaterStartWins), Rule::Durability, 436),
-    (mutant!(partition, NeverDetaches), Rule::Handoff, 1840),
-    (mutant!(raft, UnpacedBulk), Rule::Handoff, 285),
-    (mutant!(partition, ExitsWithoutReplies), Rule::Liveness, 743),
+    (mutant!(partition, NeverDetaches), Rule::Handoff, 1920),
+    (mutant!(raft, UnpacedBulk), Rule::Handoff, 305),
+    (
+        mutant!(partition, ExitsWithoutReplies),
+        Rule::Liveness,
+        1003,
+    ),
     (mutant!(raft, StalledDiskIgnored), Rule::Liveness, 4),
 ];
 
@@ -73,7 +77,7 @@ const LIVES_MUTANTS: &[Pinned] = &[
 
 const RELEASE_MUTANTS: &[Pinned] = &[
     (mutant!(partition, DrainHasDeadline), Rule::Handoff, 2),
-    (mutant!(partition, IgnoresProgress), Rule::Handoff, 103),
+    (mutant!(partition, IgnoresProgress), Rule::Handoff, 123),
     (mutant!(partition, IgnoresStalls), Rule::Liveness, 5),
     (mutant!(partition, DropsUnreadable), Rule::Retention, 6),
     (mutant!(partition, SkipsParts), Rule::Durability, 0),
@@ -86,15 +90,15 @@ const SINGLETON_MUTANTS: &[Pinned] = &[(mutant!(raft, LapseDestroys), Rule::Susp
 const RING_MUTANTS: &[Pinned] = &[
     (mutant!(slots, RunsUnclaimed), Rule::Fencing, 265),
     (mutant!(slots, ReleasesBeforeExit), Rule::Fencing, 5),
-    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 12009),
+    (mutant!(slots, EarlyLossForgotten), Rule::Fencing, 13049),
     (mutant!(slots, LossWithoutHurry), Rule::Suspension, 25),
     (mutant!(slots, LossWhileEndingIgnored), Rule::Suspension, 25),
-    (mutant!(slots, ServerNotNeeded), Rule::Suspension, 86),
+    (mutant!(slots, ServerNotNeeded), Rule::Suspension, 106),
     (mutant!(slots, NoKill), Rule::Suspension, 25),
-    (mutant!(slots, ReleasesOnce), Rule::Liveness, 449),
-    (mutant!(slots, AskedOnce), Rule::Liveness, 1665),
-    (mutant!(slots, DrainTakesGrants), Rule::Liveness, 9365),
-    (mutant!(slots, UnableKeepsShare), Rule::Liveness, 449),
+    (mutant!(slots, ReleasesOnce), Rule::Liveness, 529),
+    (mutant!(slots, AskedOnce), Rule::Liveness, 1825),
+    (mutant!(slots, DrainTakesGrants), Rule::Liveness, 11725),
+    (mutant!(slots, UnableKeepsShare), Rule::Liveness, 1089),
 ];
 
 const RING_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, UnreachedKeepsShare), Rule::Liveness, 0)];
@@ -106,7 +110,7 @@ const PLATFORM_MUTANTS: &[Pinned] = &[
     (mutant!(raft, ClaimUntilFreed), Rule::Suspension, 34),
     (mutant!(raft, TokensRestart), Rule::Fencing, 7),
     (mutant!(raft, WitnessForgetsTokens), Rule::Fencing, 47),
-    (mutant!(raft, ForceKeepsSession), Rule::Fencing, 164),
+    (mutant!(raft, ForceKeepsSession), Rule::Fencing, 344),
 ];
 
 /// The events without which the runs would be vacuous.
