@@ -11,8 +11,12 @@ defmodule ShutdownTest do
   @moduletag :extended
   @moduletag timeout: 600_000
 
-  # For the exit of the OS process on a loaded machine, in milliseconds.
+  # For the exit of the OS process, in milliseconds. OTP's own stop uses up much of it, so the tests
+  # that rely on it need an idle host.
   @margin 3_000
+
+  # How long a hung step would take without a shorter grace period.
+  @stall_timeout 18_000
 
   @hung 3_600_000
 
@@ -28,15 +32,17 @@ defmodule ShutdownTest do
       refute log =~ "dropped"
     end
 
-    test "a #{kind} node stops within its grace period, and names it", %{observer: observer} do
-      host = start_host(observer, unquote(kind), shutdown_grace_period: 3_000)
-      on(observer, Observer, :occupy, [host.kind, 1, @hung])
-      add(host, :outbox, 1)
-
-      {time, log} = timed_stop(host)
-      assert time < 3_000 + @margin
+    test "its grace period ends the stop of a #{kind} node, and is named", %{observer: observer} do
+      {time, log} = stop_hung(observer, unquote(kind), 3_000)
+      assert time < @stall_timeout
       assert log =~ "shutdown_grace_period"
       assert log =~ "1 undelivered messages are lost"
+    end
+
+    @tag :full
+    test "a #{kind} node stops within its grace period", %{observer: observer} do
+      {time, _log} = stop_hung(observer, unquote(kind), 3_000)
+      assert time < 3_000 + @margin
     end
 
     @tag :full
@@ -85,6 +91,13 @@ defmodule ShutdownTest do
   defp add(host, feature, item) do
     call = [{:"#{feature}_client", host.node}, {feature, [{:call, 0, item}]}, :infinity]
     assert on(host.observer, GenServer, :call, call) == [item]
+  end
+
+  defp stop_hung(observer, kind, grace_period) do
+    host = start_host(observer, kind, shutdown_grace_period: grace_period)
+    on(observer, Observer, :occupy, [host.kind, 1, @hung])
+    add(host, :outbox, 1)
+    timed_stop(host)
   end
 
   defp timed_stop(host) do
