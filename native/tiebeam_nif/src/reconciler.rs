@@ -45,6 +45,7 @@ enum SharingTerm {
     Spread,
     /// Like `Spread`, with an eager reconciler.
     Eager,
+    EagerWithoutVoters,
     Local,
     /// `{standby, cooldown}`
     Standby(u64),
@@ -143,11 +144,17 @@ enum ReasonTerm {
 fn reconciler_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
     let (me, participant) = participant(settings.participant)?;
     let is_supervising = settings.supervising;
-    let is_eager = matches!(settings.sharing, SharingTerm::Eager);
+    let eagerness = match settings.sharing {
+        SharingTerm::Eager => Reconciler::eager,
+        SharingTerm::EagerWithoutVoters => Reconciler::eager_without_voters,
+        _ => std::convert::identity,
+    };
     let settings = Settings {
         most: settings.most,
         sharing: match settings.sharing {
-            SharingTerm::Spread | SharingTerm::Eager => Sharing::Spread,
+            SharingTerm::Spread | SharingTerm::Eager | SharingTerm::EagerWithoutVoters => {
+                Sharing::Spread
+            }
             SharingTerm::Local => Sharing::Local,
             SharingTerm::Standby(cooldown) => {
                 let cooldown = Duration::from_millis(cooldown);
@@ -175,15 +182,10 @@ fn reconciler_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
         ),
         ..Settings::new(me, settings.name.as_slice().to_vec(), settings.slots)
     };
-    let mut reconciler = Reconciler::new(settings);
+    let mut reconciler = eagerness(Reconciler::new(settings));
     if is_supervising {
         reconciler = reconciler.supervising();
     }
-    let reconciler = if is_eager {
-        reconciler.eager()
-    } else {
-        reconciler
-    };
     Ok(ResourceArc::new(Slots(Mutex::new(reconciler))))
 }
 

@@ -65,6 +65,11 @@ pub fn run_release_seeds(pattern: Pattern, first: u64, count: u64) -> (Vec<Strin
     run_worlds(World::with_releases, " --releases", pattern, first, count)
 }
 
+/// Like [`run_seeds`], for [`World::with_latency`].
+pub fn run_latency_seeds(pattern: Pattern, first: u64, count: u64) -> (Vec<String>, Counters) {
+    run_worlds(World::with_latency, " --latency", pattern, first, count)
+}
+
 fn run_worlds(
     world: fn(Pattern, u64) -> World,
     flags: &str,

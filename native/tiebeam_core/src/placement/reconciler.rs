@@ -131,6 +131,8 @@ pub struct Reconciler {
     has_seen_leader: bool,
     /// Whether free slots are claimed while holders still change.
     is_eager: bool,
+    /// See [`Reconciler::eager_without_voters`].
+    is_racing: bool,
     /// See [`Reconciler::supervising`].
     is_supervising: bool,
     last_poll: Instant,
@@ -198,6 +200,7 @@ impl Reconciler {
             free_since: None,
             has_seen_leader: false,
             is_eager: false,
+            is_racing: false,
             is_supervising: false,
             last_poll: Instant::ZERO,
             next_poll: Instant::ZERO,
@@ -233,6 +236,18 @@ impl Reconciler {
     #[must_use]
     pub fn eager(mut self) -> Self {
         self.is_eager = true;
+        self
+    }
+
+    /// Like [`eager`](Self::eager), where each node that claims a slot is granted it. Two rules
+    /// keep the nodes from claiming the same one:
+    ///
+    /// - After a join, the next turn waits for a settled view, because the nodes may not have seen
+    ///   each other yet.
+    /// - The slots of a node that leaves are assigned all at once, and not as they become free.
+    #[must_use]
+    pub fn eager_without_voters(mut self) -> Self {
+        self.is_racing = true;
         self
     }
 
@@ -544,6 +559,7 @@ impl Reconciler {
         };
         if !self.snapshot.as_ref().is_some_and(has_same_members) {
             self.members_since = now;
+            self.is_eager &= !self.is_racing;
         }
         let staying = |snapshot: &Snapshot| self.settings.view(snapshot).eligible().count();
         if self.members_since == now
@@ -631,11 +647,13 @@ impl Reconciler {
         }
         let view = self.settings.view(snapshot);
         let (me, declined) = (&self.settings.me, &self.declined.slots);
-        let (turn, optional) = view.turn_excluding(me, now, &self.moves, false, declined);
         if !quiet {
             // Releases wait for a view in which nothing moves.
-            return self.queue.extend(turn.acquire);
+            let free = view.free_slots_of(me, self.moves.by_hand, self.is_racing);
+            return self.queue.extend(free);
         }
+        let (turn, optional) = view.turn_excluding(me, now, &self.moves, false, declined);
+        self.is_eager |= self.is_racing;
         (self.moves, self.replan_at) = (turn.moves, turn.again);
         (self.planned, self.backoff_until) = (true, None);
         // Release first, because other nodes are waiting. The slots to claim have no holder.

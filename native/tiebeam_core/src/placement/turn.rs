@@ -123,7 +123,7 @@ impl<'a> View<'a> {
             return (turn, Vec::new());
         }
         let spread = self.spread(manual);
-        let mut acquire = self.acquire(&spread, me);
+        let mut acquire = self.acquire(&spread, me, false);
         // A slot assigned to this node is not an outgoing move, although it may have to wait until
         // another is released.
         for slot in &acquire {
@@ -176,6 +176,19 @@ impl<'a> View<'a> {
             moves,
         };
         (turn, optional)
+    }
+
+    /// Like [`Turn::acquire`], for a task that has no limit per node, while slots are moving.
+    ///
+    /// With `looks_ahead`, the slots of nodes that leave are assigned before they are free. Views
+    /// that have seen different numbers of those releases then agree on each free slot.
+    pub(crate) fn free_slots_of(
+        self,
+        me: &NodeName,
+        manual: bool,
+        looks_ahead: bool,
+    ) -> Vec<usize> {
+        self.acquire(&self.spread(manual), me, looks_ahead)
     }
 
     /// The free slots that fill the quota of `me`, even if they are assigned to other nodes.
@@ -320,14 +333,18 @@ impl<'a> View<'a> {
 
     /// The free slots assigned to `me`, in order. Each is assigned to the highest-scoring node that
     /// is below its quota.
-    fn acquire(self, spread: &Spread<'a>, me: &NodeName) -> Vec<usize> {
+    fn acquire(self, spread: &Spread<'a>, me: &NodeName, looks_ahead: bool) -> Vec<usize> {
         let mut acquire = Vec::new();
         let mut capacities: Vec<(usize, &NodeName)> = spread
             .shares
             .iter()
             .map(|share| (share.quota.saturating_sub(share.retained), share.node))
             .collect();
-        for slot in (0..self.holders.len()).filter(|&slot| self.holders[slot].is_none()) {
+        let stays = |node| !looks_ahead || spread.shares.iter().any(|share| share.node == node);
+        for (slot, holder) in self.holders.iter().enumerate() {
+            if holder.as_ref().is_some_and(stays) {
+                continue;
+            }
             let assignee = match spread.pins[slot] {
                 Some(node) => Some(node),
                 None => {
@@ -340,7 +357,7 @@ impl<'a> View<'a> {
                     })
                 }
             };
-            if assignee == Some(me) {
+            if assignee == Some(me) && holder.is_none() {
                 acquire.push(slot);
             }
         }

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use tiebeam_sim::ownership::{
-    Pattern, World, run_link_seeds, run_lives_seeds, run_platform_seeds, run_release_seeds,
-    run_seeds,
+    Pattern, World, run_latency_seeds, run_link_seeds, run_lives_seeds, run_platform_seeds,
+    run_release_seeds, run_seeds,
 };
 
 /// Runs placed work under faults and checks the ownership rules.
@@ -27,6 +27,9 @@ struct Arguments {
     /// Move children that are slow or hung, or have long polls, casts, or large or unreadable states.
     #[arg(long, conflicts_with_all = ["platform", "lives", "links"])]
     releases: bool,
+    /// Run deploys and crashes without voters, on a slow network.
+    #[arg(long, conflicts_with_all = ["platform", "lives", "links", "releases"])]
+    latency: bool,
     /// Run this seed and print its trace.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -47,6 +50,8 @@ fn main() -> ExitCode {
                 run_link_seeds
             } else if arguments.releases {
                 run_release_seeds
+            } else if arguments.latency {
+                run_latency_seeds
             } else {
                 run_seeds
             };
@@ -63,6 +68,8 @@ fn main() -> ExitCode {
                 World::with_half_links
             } else if arguments.releases {
                 World::with_releases
+            } else if arguments.latency {
+                World::with_latency
             } else {
                 World::new
             };

@@ -133,6 +133,11 @@ impl World {
             "{pid:?} is child {id}, with the state of {predecessor:?}"
         ));
         self.history.states.on_start(self.now, child, predecessor);
+        if (self.children())
+            .any(|other| other.id == id && other.pid != pid && other.is_serving(self))
+        {
+            self.counters.count("copies");
+        }
         if child.has_lease(self) {
             self.history.fencing.on_start(id, pid);
             self.check_leases();

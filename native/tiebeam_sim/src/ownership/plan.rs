@@ -288,8 +288,11 @@ impl Plan {
             mutate(&mut settings);
         }
         let mut reconciler = Reconciler::new(settings);
-        if self.is_strong() && matches!(self.pattern, Pattern::Supervisor | Pattern::Ring) {
-            reconciler = reconciler.eager();
+        if matches!(self.pattern, Pattern::Supervisor | Pattern::Ring) {
+            reconciler = match self.promise {
+                Promise::Strong => reconciler.eager(),
+                Promise::Eventual => reconciler.eager_without_voters(),
+            };
         }
         match self.is_supervisor() {
             true => reconciler.supervising(),

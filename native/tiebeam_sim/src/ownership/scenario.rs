@@ -48,6 +48,8 @@ pub(super) enum Scenario {
     LateJoin,
     Chaos,
     Churn,
+    /// A deploy or a crash, where messages take up to 100 ms on average.
+    Latency,
     Platform(PlatformScenario),
     Lives(LivesScenario),
     Links(LinkScenario),
@@ -140,6 +142,7 @@ impl World {
             Scenario::LateJoin => self.run_late_join(),
             Scenario::Chaos => self.run_chaos(),
             Scenario::Churn => self.run_churn(),
+            Scenario::Latency => self.run_with_latency(),
             Scenario::Platform(scenario) => self.run_on_platform(scenario),
             Scenario::Lives(scenario) => self.run_lives(scenario),
             Scenario::Links(scenario) => self.run_links(scenario),
@@ -233,6 +236,23 @@ impl World {
             self.churn_sessions((node + 1) % SPARE_NODE);
         }
         self.wait(0, 1_000)?;
+        self.boot(node);
+        Ok(())
+    }
+
+    /// The nodes race for the work of one that stops or dies. A message can be late by more than the
+    /// settling time, so copies are counted instead of forbidden.
+    fn run_with_latency(&mut self) -> Result<(), Violation> {
+        self.history.tolerance = Tolerance::Anything;
+        if self.one_in(2) {
+            return self.run_deploy();
+        }
+        let node = self.random_node();
+        self.join_node(SPARE_NODE)?;
+        self.wait(0, 5_000)?;
+        self.crash(node);
+        let limit = self.max_silent_failover();
+        self.expect_within(limit, Rule::Liveness, |world| world.failed_over(node))?;
         self.boot(node);
         Ok(())
     }

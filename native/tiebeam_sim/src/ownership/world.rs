@@ -94,6 +94,11 @@ impl World {
         Self::with_scenario(pattern, Scenario::Releases(scenario), promise, seed)
     }
 
+    /// Like [`World::new`], without voters, on a slow network that never fails.
+    pub fn with_latency(pattern: Pattern, seed: u64) -> Self {
+        Self::with_scenario(pattern, Scenario::Latency, Promise::Eventual, seed)
+    }
+
     fn with_scenario(pattern: Pattern, scenario: Scenario, promise: Promise, seed: u64) -> Self {
         let mut random = Random::from_seed(seed);
         let plan = Plan::new(pattern, scenario, promise, &mut random);
@@ -101,10 +106,14 @@ impl World {
         let keeps_connections = plan.is_supervisor()
             && !plan.is_strong()
             && (scenario == Scenario::Pause || plan.keeps_in_place() || random.below(2) == 0);
+        let max_jitter = match scenario {
+            Scenario::Latency => 100_000,
+            _ => 3_000,
+        };
         let mut network = crate::Plan {
             evict: !keeps_connections,
             conditions: Conditions {
-                jitter: Duration::from_micros(random.below(3_000)),
+                jitter: Duration::from_micros(random.below(max_jitter)),
                 ..Conditions::lan()
             },
             seeds: (0..plan.hosts).map(crate::node).collect(),

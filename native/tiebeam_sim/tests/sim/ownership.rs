@@ -7,8 +7,8 @@ use tiebeam_core::placement::reconciler;
 use tiebeam_core::raft;
 use tiebeam_sim::ownership::Pattern::{self, Pool, Ring, Singleton, Supervisor};
 use tiebeam_sim::ownership::{
-    CYCLE, Counters, Mutant, Rule, World, run_link_seeds, run_lives_seeds, run_platform_seeds,
-    run_release_seeds, run_seeds,
+    CYCLE, Counters, Mutant, Rule, World, run_latency_seeds, run_link_seeds, run_lives_seeds,
+    run_platform_seeds, run_release_seeds, run_seeds,
 };
 
 macro_rules! mutant {
@@ -153,6 +153,8 @@ const RELEASE_EVENTS: &[&str] = &[
 ];
 
 const LINK_EVENTS: &[&str] = &["half links to learners", "half links to voters"];
+
+const LATENCY_EVENTS: &[&str] = &["graceful stops", "node crashes", "starts with a state"];
 
 const WORKER_EVENTS: &[&str] = &[
     "claims refused",
@@ -299,6 +301,22 @@ fn work_leaves_half_links_for_few_seeds() {
 fn work_leaves_half_links_for_many_seeds() {
     let patterns = [Supervisor, Singleton, Pool, Ring];
     check_seeds(run_link_seeds, &patterns, 200, LINK_EVENTS, 20);
+}
+
+#[test]
+fn slow_network_converges_for_few_seeds() {
+    check_seeds(run_latency_seeds, &[Supervisor], CYCLE, LATENCY_EVENTS, 1);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn copies_on_a_slow_network_are_rare() {
+    const RUNS: u64 = 1_000;
+    let counters = check_seeds(run_latency_seeds, &[Supervisor], RUNS, LATENCY_EVENTS, 100);
+    assert!(
+        counters.get("copies") <= RUNS / 25,
+        "too many copies in:\n{counters}"
+    );
 }
 
 #[test]

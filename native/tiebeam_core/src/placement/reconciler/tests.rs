@@ -880,6 +880,53 @@ fn eager_node_waits_for_joins_but_not_for_departures() {
 }
 
 #[test]
+fn node_without_voters_is_eager_only_after_a_settled_view() {
+    for (has_settled, expected) in [(false, 0), (true, 1)] {
+        let mut driver = Driver::new(settings(4));
+        driver.reconciler = driver.reconciler.eager_without_voters();
+        let peers = [node("b@h"), node("c@h"), node("d@h")];
+        let participants = peers.clone().map(|peer| (peer, Participant::default()));
+        driver.snapshot.participants.extend(participants);
+        let mut claims = Vec::new();
+        for round in 0..10 {
+            let holder = peers[if has_settled { 0 } else { round % 2 }].clone();
+            driver.snapshot.holders = vec![Some(holder); 4];
+            driver.handle(Event::Changed);
+            claims.extend(claimed(&driver.wait(Duration::from_millis(200))));
+        }
+        driver.snapshot.holders = vec![None; 4];
+        driver.handle(Event::Changed);
+        claims.extend(claimed(&driver.wait(Duration::from_millis(100))));
+        assert_eq!(claims.len(), expected);
+    }
+}
+
+#[test]
+fn nodes_without_voters_agree_on_a_slot_whichever_releases_they_have_seen() {
+    const SLOTS: usize = 6;
+    let nodes = ["a@h", "b@h", "c@h"].map(node);
+    let mut participants = BTreeMap::from(nodes.clone().map(|it| (it, Participant::default())));
+    let leaving = participants.entry(node("d@h")).or_default();
+    leaving.draining = true;
+    let settings = settings(SLOTS);
+    let mut assignees = BTreeMap::new();
+    for released in 0..1 << SLOTS {
+        let holder = |slot| (released & (1 << slot) == 0).then(|| node("d@h"));
+        let snapshot = Snapshot {
+            participants: participants.clone(),
+            holders: (0..SLOTS).map(holder).collect(),
+            ..Snapshot::default()
+        };
+        for me in &nodes {
+            for slot in settings.view(&snapshot).free_slots_of(me, false, true) {
+                assert_eq!(*assignees.entry(slot).or_insert(me), me, "{released:b}");
+            }
+        }
+    }
+    assert_eq!(assignees.len(), SLOTS);
+}
+
+#[test]
 fn failed_partition_restarts_under_new_claim() {
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();
