@@ -6,17 +6,15 @@ defmodule Tiebeam.Placement.Reconciler do
 
   alias Tiebeam.{Native, Table}
 
-  # `node` is the node name that the reconciler was created with. `long?` is whether the next step
-  # may be slow, and `timer` includes its deadline.
+  # `node` is the node name that the reconciler was created with. `timer` includes its deadline.
   @enforce_keys [:resource, :node, :origin]
-  defstruct @enforce_keys ++ [:timer, long?: false]
+  defstruct @enforce_keys ++ [:timer]
 
   @type t :: %__MODULE__{
           resource: Native.reconciler(),
           node: node,
           origin: integer,
-          timer: {reference, deadline :: non_neg_integer} | nil,
-          long?: boolean
+          timer: {reference, deadline :: non_neg_integer} | nil
         }
 
   @spec new(Native.reconciler_settings()) :: t
@@ -34,14 +32,13 @@ defmodule Tiebeam.Placement.Reconciler do
   def step(reconciler, event) do
     now = System.monotonic_time(:microsecond) - reconciler.origin
 
-    snapshot? = is_tuple(event) and elem(event, 0) == :snapshot
-
-    {actions, deadline, long?} =
-      if (reconciler.long? or snapshot?) and Native.Dirty.available?(),
+    # The manager routes calls, which must not wait for a switch of threads after each event.
+    {actions, deadline} =
+      if is_tuple(event) and elem(event, 0) == :snapshot and Native.Dirty.available?(),
         do: Native.reconciler_step_long(reconciler.resource, now, event),
         else: Native.reconciler_step(reconciler.resource, now, event)
 
-    {actions, set_timer(%{reconciler | long?: long?}, deadline, event)}
+    {actions, set_timer(reconciler, deadline, event)}
   end
 
   defp set_timer(%{timer: {_timer, deadline}} = reconciler, deadline, event) when event != :woke,

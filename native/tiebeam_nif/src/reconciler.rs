@@ -60,7 +60,7 @@ enum EventTerm<'a> {
     /// `{snapshot, participants, held, suspects, led, able, alike}`
     Snapshot(
         Vec<ParticipantTerm<'a>>,
-        Vec<(usize, Term<'a>)>,
+        Vec<(Term<'a>, Vec<usize>)>,
         Vec<Term<'a>>,
         bool,
         bool,
@@ -189,10 +189,10 @@ fn reconciler_new(settings: SettingsTerm<'_>) -> NifResult<ResourceArc<Slots>> {
     Ok(ResourceArc::new(Slots(Mutex::new(reconciler))))
 }
 
-/// The actions, the next deadline, and whether the next step may be long.
-type Stepped<'a> = (Vec<ActionTerm<'a>>, Option<u64>, bool);
+/// The actions and the next deadline.
+type Stepped<'a> = (Vec<ActionTerm<'a>>, Option<u64>);
 
-/// `reconciler_step(reconciler, now, event) :: {actions, deadline | nil, long}`. Times are microseconds.
+/// `reconciler_step(reconciler, now, event) :: {actions, deadline | nil}`. Times are microseconds.
 #[rustler::nif]
 fn reconciler_step<'a>(
     env: Env<'a>,
@@ -203,7 +203,7 @@ fn reconciler_step<'a>(
     step(env, &slots, now, event)
 }
 
-/// Like `reconciler_step`, for a potentially long step: hashing thousands of slots for a hundred
+/// Like `reconciler_step`, for a snapshot: hashing thousands of slots for a hundred
 /// nodes takes on the order of 10 ms.
 #[rustler::nif(schedule = "DirtyIo")]
 fn reconciler_step_long<'a>(
@@ -247,8 +247,7 @@ fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifR
         .into_iter()
         .map(|action| action_term(env, &reconciler, action));
     let deadline = reconciler.deadline().map(Instant::as_micros);
-    let actions = actions.collect::<NifResult<_>>()?;
-    Ok((actions, deadline, reconciler.is_long()))
+    Ok((actions.collect::<NifResult<_>>()?, deadline))
 }
 
 fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
@@ -257,9 +256,10 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
         EventTerm::Changed => Event::Changed,
         EventTerm::Snapshot(participants, held, suspects, led, able, alike) => {
             let mut holders = vec![None; MAX_SLOTS];
-            for (slot, node) in held {
-                if let Some(holder) = holders.get_mut(slot) {
-                    *holder = Some(node_name(node)?);
+            for (node, slots) in held {
+                let node = node_name(node)?;
+                for slot in slots.into_iter().filter(|slot| *slot < MAX_SLOTS) {
+                    holders[slot] = Some(node.clone());
                 }
             }
             let participants = participants.into_iter().map(participant);

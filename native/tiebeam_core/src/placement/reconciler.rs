@@ -90,9 +90,6 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
 
 const MAX_PENDING_CLAIMS: usize = 256;
 
-/// Number of slots that one step can release within a millisecond.
-const MAX_SLOTS_PER_STEP: usize = 1000;
-
 /// Timeout of a release request.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -356,12 +353,6 @@ impl Reconciler {
         .min()
         // A timeout may be infinite.
         .filter(|at| *at < Instant::from_micros(u64::MAX))
-    }
-
-    /// Whether the next step may block for over a millisecond because of the number of slots.
-    /// Always assume so for [`Event::Snapshot`].
-    pub fn is_long(&self) -> bool {
-        self.slots.len() > MAX_SLOTS_PER_STEP
     }
 
     /// Whether this node's slots are moving, or may need to.

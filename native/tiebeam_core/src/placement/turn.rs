@@ -142,7 +142,7 @@ impl<'a> View<'a> {
             owned.into_iter().partition(pinned_elsewhere);
         rest.retain(|&slot| spread.pins[slot].is_none());
         // Release the lowest-scoring slots first.
-        rest.sort_by_key(|&slot| (self.task.score(slot, me), slot));
+        rest.sort_by_cached_key(|&slot| (self.task.score(slot, me), slot));
         let too_many = retained.saturating_sub(self.max_per_node()).min(rest.len());
         release.extend(rest.drain(..too_many));
         rest.retain(|slot| !declined.contains(slot));
