@@ -29,10 +29,8 @@ pub enum Event {
     Started,
     /// Its start has failed, or it has crashed.
     Failed,
-    /// That failure has exceeded the restart limit of its participant, which exits.
+    /// That failure has exceeded the restart limit of its participant.
     Exceeded,
-    /// Its next start is delayed by this time.
-    Postponed(Duration),
     /// It has exited on purpose: with `normal`, or as in
     /// [`Exit::Shutdown`](crate::dynamic_supervisor::Exit::Shutdown).
     Finished,
@@ -95,7 +93,6 @@ impl CrashLoop {
                 self.is_failing = true;
                 self.wait(now + cooldown);
             }
-            Event::Postponed(delay) => self.wait(now + delay),
             Event::Finished => *self = Self::default(),
             Event::Stopped if self.phase != Phase::Down => self.wait(now),
             Event::Stopped | Event::Woke => {}
@@ -202,13 +199,6 @@ mod tests {
         assert!(slot.crash_after(200));
         slot.after(3_600_000, &[Woke]);
         assert_eq!(slot.state, CrashLoop::default());
-    }
-
-    #[test]
-    fn report_outlasts_a_backoff() {
-        let mut slot = Slot::new(0);
-        slot.after(0, &[Failed, Exceeded, Postponed(Duration::from_secs(30))]);
-        assert!(slot.after(30_000, &[Woke]));
     }
 
     #[test]

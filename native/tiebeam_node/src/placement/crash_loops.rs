@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use tiebeam_core::dynamic_supervisor::{Exit, ExitFacts, Phase};
 use tiebeam_core::placement::crash_loop::{CrashLoop, Event};
@@ -15,7 +14,7 @@ use super::spec::Spec;
 use crate::node::runtime::Work;
 use crate::term::name::Name;
 use crate::util::sync::Mutex;
-use crate::util::time::{core_duration, core_instant, std_duration};
+use crate::util::time::{core_instant, std_duration};
 
 /// The slots that have failed recently. All instances of a manager share this, and its reports
 /// end when the last one has exited.
@@ -104,14 +103,6 @@ impl CrashLoops {
             if entry.state.failures == 0 {
                 slots.remove(&slot);
             }
-        }
-    }
-
-    /// Keeps the reports while the manager waits to restart.
-    pub(crate) fn postpone(&self, delay: Duration) {
-        let slots: Vec<u32> = self.slots.lock().keys().copied().collect();
-        for slot in slots {
-            self.record(slot, Event::Postponed(core_duration(delay)));
         }
     }
 

@@ -4,7 +4,6 @@
 mod casts;
 mod handle;
 mod linger;
-mod placeholder;
 mod releases;
 mod requests;
 mod runners;
@@ -14,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tiebeam_core::NodeName;
-use tiebeam_core::placement::crash_loop;
 use tiebeam_core::placement::reconciler::{
-    Action, AdminRequest, Event, Reconciler, Refused, Warning,
+    Action, AdminRequest, CordonReason, Event, Reconciler, Refused, Warning,
 };
+use tiebeam_core::placement::{Participant, crash_loop};
 use tiebeam_core::raft::group::{ClaimStatus, RequestOptions, Retention};
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -37,9 +36,9 @@ use crate::node::runtime::Jobs;
 use crate::util::deferred_log;
 use crate::util::log::{debug, warn};
 use crate::util::panic::caught;
+use crate::util::sync::Mutex;
 use crate::util::time::std_duration;
 use casts::Casts;
-use placeholder::Placeholder;
 use runners::Runners;
 
 pub use handle::TaskMember;
@@ -93,7 +92,10 @@ struct Manager {
     calls: u64,
     /// Operators whose drain waits only for the detached runners.
     drains: Vec<ReplyTo>,
-    placeholder: Placeholder,
+    /// The settings with the operators' changes, for the next instance if this one is killed.
+    participant: Arc<Mutex<Participant>>,
+    /// Fails the health check while this node takes no work, after too many failures.
+    outage: Option<Arc<str>>,
     mismatches: Mismatches,
     /// Number of registration attempts for an eventual singleton. The reconciler uses it as the
     /// token.
@@ -127,14 +129,14 @@ impl Manager {
     fn new(
         spec: Arc<Spec>,
         work: Arc<dyn Work>,
-        placeholder: Placeholder,
+        participant: Arc<Mutex<Participant>>,
         crash_loops: Arc<CrashLoops>,
         pid: &Pid,
     ) -> Result<Self, LeadershipError> {
         let node = spec.node();
         let own = NodeName::parse(node.name().as_str()).map_err(LeadershipError::Node)?;
-        let mut reconciler =
-            Reconciler::new(spec.reconciler_settings(own, placeholder.participant()));
+        let settings = spec.reconciler_settings(own, participant.lock().clone());
+        let mut reconciler = Reconciler::new(settings);
         if spec.is_supervisor() {
             reconciler = reconciler.supervising();
         }
@@ -159,7 +161,8 @@ impl Manager {
             callers: BTreeMap::new(),
             calls: 0,
             drains: Vec::new(),
-            placeholder,
+            participant,
+            outage: None,
             mismatches: Mismatches::default(),
             registered: 0,
             followed: None,
@@ -287,11 +290,6 @@ impl Manager {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Whether the manager has failed, and another instance will follow.
-    fn will_rejoin(&self) -> bool {
-        self.failed.is_some() && !self.is_drained && !self.spec.ends_drained()
-    }
-
     /// Feeds an event to the slot reconciler and executes its actions.
     async fn step(&mut self, event: Event, own: &Pid) {
         let is_drain = matches!(
@@ -336,6 +334,9 @@ impl Manager {
                 break;
             };
             self.reconciler.step(self.now(), event, &mut actions);
+        }
+        if self.reconciler.cordon_reason() != Some(CordonReason::Failing) {
+            self.outage = None;
         }
         let moving = self.reconciler.is_moving() || self.runners.has_unsettled();
         self.moving
@@ -418,7 +419,7 @@ impl Manager {
                         self.drains.push(caller);
                     }
                     Some(Caller::Pin(caller, slot)) if result.is_ok() => {
-                        self.placeholder.keep_pin(slot);
+                        AdminRequest::Pin(slot).change(&mut self.participant.lock());
                         let _ = caller.reply_term(Term::atom("ok"));
                     }
                     Some(
@@ -449,13 +450,16 @@ impl Manager {
             Action::Warn(Warning::Denied(slot)) => {
                 warn!(task = %self.spec.group(), slot, "slot claim denied: {}", self.failure);
             }
+            Action::GiveUp if !self.spec.ends_drained() => {
+                (self.runners.crash_loops).record(self.last_exited, crash_loop::Event::Exceeded);
+                self.outage = Some(self.spec.cluster.report_outage(&self.spec.label()));
+            }
             Action::GiveUp => {
                 warn!(
                     task = %self.spec.group(),
                     "restart limit exceeded, this node stops participating: {}",
                     self.failure
                 );
-                (self.runners.crash_loops).record(self.last_exited, crash_loop::Event::Exceeded);
                 let reason = self.failure.clone();
                 // Workers may also exit too often without an error.
                 self.failed = Some(match is_orderly(&reason) {
@@ -501,10 +505,6 @@ impl Manager {
             };
             // Application code must not delay the exit forever.
             let _ = timeout(self.spec.release_timeout, unfollowed).await;
-        }
-        // Operators must find this node until the placeholder takes over.
-        if self.will_rejoin() {
-            return;
         }
         // If this fails, the process still leaves the group when it exits.
         let groups = self.spec.cluster.groups();

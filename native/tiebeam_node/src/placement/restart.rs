@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tiebeam_wire::{Pid, Term};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -38,11 +37,6 @@ pub(crate) trait Child: Send + 'static {
 
     /// Called when an instance has failed, with its exit reason.
     fn failed(&self, _reason: &Term) {}
-
-    /// Waits between two instances.
-    fn back_off(&self, delay: Duration) -> BoxFuture<'static, ()> {
-        Box::pin(sleep(delay))
-    }
 }
 
 /// A handle to a process that is restarted when it fails, also after all handles are dropped.
@@ -126,7 +120,7 @@ impl Supervised {
                 }
                 let delay = delays.next_delay();
                 warn!("{label} failed on this node, restarting it in {delay:.1?}: {reason}");
-                child.back_off(delay).await;
+                sleep(delay).await;
                 // Under the lock, so that a stop cannot miss the new instance.
                 let is_stopped = self.is_stopped.lock();
                 if *is_stopped || self.is_leaving() {

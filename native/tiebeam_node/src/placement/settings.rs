@@ -330,7 +330,8 @@ macro_rules! spec_setters {
         }
 
         /// Sets the maximum number of restarts on this node within `period`. Beyond that, the node
-        /// releases all slots and [rejoins](Self::rejoin) later. Defaults to 3 in 5 seconds.
+        /// [leaves the work](crate::TaskMember#recovery) to others for a while. Defaults to 3 in 5
+        /// seconds.
         #[must_use]
         pub fn restarts(mut self, restarts: u32, period: Duration) -> Self {
             self.spec.restarts = (restarts, period);

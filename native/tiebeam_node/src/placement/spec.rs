@@ -383,6 +383,7 @@ impl Spec {
                 },
             },
             restarts: (failures, core_duration(period)),
+            outlasts_failures: !self.ends_drained(),
             ends_drained: self.ends_drained(),
             ..Settings::new(me, name, self.slots as usize)
         }

@@ -66,7 +66,8 @@ pub enum Action {
     /// Log a warning.
     Warn(Warning),
     /// The restart limit was exceeded. After releasing all slots, exit with the reason of the work
-    /// that just failed.
+    /// that just failed, unless [`Settings::outlasts_failures`](super::Settings::outlasts_failures)
+    /// is set.
     GiveUp,
     /// Unpublish this participant, and notify user code that it no longer follows any slots.
     Withdraw,

@@ -69,21 +69,6 @@ impl Refusal {
 }
 
 impl AdminRequest {
-    /// Applies the request to the properties with which a participant that is not running will
-    /// start. It holds no slots, so a drain and its undoing are immediate.
-    ///
-    /// # Errors
-    /// [`Refusal::Draining`] for a request that needs a running participant.
-    pub fn apply_offline(self, participant: &mut Participant) -> Result<(), Refusal> {
-        match self {
-            Self::Pin(_) | Self::StepDown(_) => return Err(Refusal::Draining),
-            Self::Cordon(false) => participant.draining = false,
-            _ => {}
-        }
-        self.change(participant);
-        Ok(())
-    }
-
     /// Records an accepted request in a participant's properties.
     pub fn change(self, participant: &mut Participant) {
         match self {

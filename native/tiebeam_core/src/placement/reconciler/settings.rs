@@ -33,8 +33,11 @@ pub struct Settings {
     /// Runner timeouts.
     pub limits: Limits,
     /// Restart intensity: maximum number of runner failures, and the period. Beyond it, the
-    /// participant shuts down.
+    /// participant [gives up](super::Action::GiveUp).
     pub restarts: (u32, Duration),
+    /// Whether a participant that gives up stays, because it has no supervisor. It then
+    /// [hands on](super::Reconciler::hand_on) the failing slot, or else keeps restarting it.
+    pub outlasts_failures: bool,
     /// Whether the participant exits once drained. A supervisor would only restart it.
     pub ends_drained: bool,
     /// The rule disabled by a mutation test.
@@ -95,6 +98,7 @@ impl Settings {
                 lost: Duration::from_millis(50),
             },
             restarts: (3, Duration::from_secs(5)),
+            outlasts_failures: false,
             ends_drained: false,
             #[cfg(feature = "mutants")]
             mutation: None,

@@ -479,7 +479,13 @@ impl Reconciler {
             self.replan(now);
         }
         if !self.may_fail(now) {
-            return self.give_up(now, actions);
+            if !self.settings.outlasts_failures {
+                return self.give_up(now, actions);
+            }
+            actions.push(Action::GiveUp);
+            if self.has_successor() {
+                return self.hand_on(now, slot, actions);
+            }
         }
         if self.is_supervising
             && let Some(token) = self.slots.get(&slot).and_then(|held| held.claim)

@@ -927,6 +927,26 @@ fn nodes_without_voters_agree_on_a_slot_whichever_releases_they_have_seen() {
 }
 
 #[test]
+fn participant_without_a_supervisor_outlasts_its_restart_limit() {
+    for has_peer in [false, true] {
+        let mut driver = Driver::with_slots(Settings {
+            restarts: (0, Duration::from_secs(5)),
+            outlasts_failures: true,
+            ..settings(1)
+        });
+        if has_peer {
+            driver.join(Participant::default());
+        }
+        let actions = driver.handle(Event::Exited(0));
+        assert!(actions.contains(&Action::GiveUp));
+        let restarts = actions.iter().any(|it| matches!(it, Action::Start { .. }));
+        assert_eq!(restarts, !has_peer);
+        assert_eq!(driver.reconciler.participant.cordoned, has_peer);
+        assert!(!driver.wait(Duration::from_secs(5)).contains(&Action::End));
+    }
+}
+
+#[test]
 fn failed_partition_restarts_under_new_claim() {
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();

@@ -2,15 +2,12 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use tiebeam_core::placement::Participant;
 use tiebeam_core::placement::reconciler::AdminRequest;
 use tiebeam_wire::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
 
-use super::placeholder::{Placeholder, running_manager};
 use super::{Command, Manager};
 use crate::cluster::raft::LeadershipError;
 use crate::node::process::Process;
@@ -40,13 +37,12 @@ impl Spec {
             return Err(LeadershipError::NoGroup);
         }
         let spec = Arc::new(self.clone());
-        let placeholder = Placeholder::new(Arc::clone(&spec));
         let channel = Arc::new(Mutex::new(Channel::closed()));
         let child = Box::new(ManagerChild {
             crash_loops: CrashLoops::new(Arc::clone(&spec)),
+            participant: Arc::new(Mutex::new(spec.participant.clone())),
             spec,
             work,
-            placeholder,
             channel: Arc::clone(&channel),
         });
         let manager = Supervised::start(&self.cluster, self.label(), self.rejoins, child)?;
@@ -57,7 +53,7 @@ impl Spec {
 struct ManagerChild {
     spec: Arc<Spec>,
     work: NewWork,
-    placeholder: Placeholder,
+    participant: Arc<Mutex<Participant>>,
     crash_loops: Arc<CrashLoops>,
     channel: Arc<Mutex<Channel>>,
 }
@@ -82,7 +78,9 @@ impl Child for ManagerChild {
         let (spec, node) = (&self.spec, self.spec.node());
         if !spec.is_singleton() || spec.is_eventual() {
             spec.group().check().map_err(LeadershipError::Name)?;
-            if let Some(pid) = running_manager(spec) {
+            let members = spec.cluster.groups().local_members(spec.group());
+            let mut pids = members.into_iter().map(|member| member.pid);
+            if let Some(pid) = pids.find(|pid| node.is_process_alive(pid)) {
                 return Err(LeadershipError::AlreadyStarted { pid });
             }
         }
@@ -94,32 +92,20 @@ impl Child for ManagerChild {
         let manager = Manager::new(
             Arc::clone(&self.spec),
             work,
-            self.placeholder.clone(),
+            Arc::clone(&self.participant),
             Arc::clone(&self.crash_loops),
             process.pid(),
         )?;
         let is_moving = manager.moving.subscribe();
         let (commands, receiver) = mpsc::unbounded_channel();
-        let placeholder = self.placeholder.clone();
         // A stalled log must not keep the manager from stopping its work.
-        let run = |process| {
-            let instance = Box::pin(manager.run(process, receiver));
-            deferred_log::scope(Box::pin(placeholder.around(instance)))
-        };
+        let run = |process| deferred_log::scope(Box::pin(manager.run(process, receiver)));
         self.spec.node().run(process, run);
         *self.channel.lock() = Channel {
             commands,
             is_moving,
         };
         Ok(())
-    }
-
-    fn back_off(&self, delay: Duration) -> BoxFuture<'static, ()> {
-        self.crash_loops.postpone(delay);
-        let placeholder = self.placeholder.clone();
-        Box::pin(async move {
-            let _ = tokio::join!(timeout(delay, placeholder.run()), sleep(delay));
-        })
     }
 }
 
@@ -128,12 +114,15 @@ impl Child for ManagerChild {
 ///
 /// # Recovery
 ///
-/// A participant exits if its handlers or workers fail too often, or if it is killed, and all its
-/// work stops with it. It then rejoins as a new process, with the settings that it was started
-/// with. The delay is up to one second at first, and doubles up to 30 seconds while the failures
-/// continue. Meanwhile, [`check_health`](crate::ClusterHandle::check_health) fails and names it.
-/// Operators see it as draining, and their requests apply once it rejoins. What they have set
-/// outlasts any failure: a drain, a cordon, the weight, labels and pins.
+/// If its handlers or workers fail too often, a participant leaves the failing ones to the other
+/// nodes, and takes no new work for 10 seconds. That time doubles up to 5 minutes while the
+/// failures continue. Without another node, it restarts them once a second.
+///
+/// If a participant is killed, all its work stops with it. It rejoins as a new process, after up to
+/// one second at first, and up to 30 seconds if that repeats. What operators have set outlasts this:
+/// a drain, a cordon, the weight, labels and pins.
+///
+/// In both cases, [`check_health`](crate::ClusterHandle::check_health) fails meanwhile, and names it.
 #[derive(Clone)]
 pub struct TaskMember {
     manager: Arc<Supervised>,

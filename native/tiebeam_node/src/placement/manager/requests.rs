@@ -29,9 +29,11 @@ impl Manager {
         if request == AdminRequest::Drain && is_final {
             self.is_drained = true;
             self.reconciler.end_when_drained();
-        } else {
+        } else if !matches!(request, AdminRequest::Pin(_)) {
             // The reconciler may refuse a pin, so that is kept only with its reply.
-            self.placeholder.apply(request.clone());
+            let mut participant = self.participant.lock();
+            participant.draining &= request != AdminRequest::Cordon(false);
+            request.clone().change(&mut participant);
         }
         self.calls += 1;
         let call = self.calls;
@@ -57,10 +59,6 @@ impl Manager {
             Signal::Call(call) => {
                 let (request, from) = call.into_parts();
                 match self.work.parse_admin_request(&request) {
-                    Some(Ok(request)) if self.stopped && self.will_rejoin() => {
-                        let _ = from.reply_term(self.placeholder.apply(request));
-                        return None;
-                    }
                     Some(Ok(request)) => {
                         let caller = match request {
                             AdminRequest::Drain => Caller::Drain(from),

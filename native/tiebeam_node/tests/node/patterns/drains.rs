@@ -1,8 +1,6 @@
 //! What a draining node withdraws, and how long an operator's settings last.
 
-use tiebeam_node::{
-    Atom, ClusterPool, Name, Pid, RegistryEvent, Restart, Route, ServiceFilter, ServiceOptions,
-};
+use tiebeam_node::{ClusterPool, Pid, Restart, Route, ServiceFilter, ServiceOptions};
 
 use super::probe::{self, Idle, until};
 use super::*;
@@ -174,10 +172,10 @@ async fn extended_drain_holds_across_a_restart() {
         node.send_exit(&first, Term::atom("kill"));
         node.wait_for_exit(&first).await;
         if !is_drained_first {
-            // On a slow machine, the restart can interrupt a request.
+            // The request fails until the restart.
             testing::eventually("the drain", drain).await;
         }
-        // The killed instance and the placeholder may still be listed.
+        // The killed instance may still be listed.
         let rejoined = || {
             let [only] = <[_; 1]>::try_from(operator.participants()).ok()?;
             (only.pid != first && only.pid == *member.pid()).then_some(only)
@@ -243,44 +241,31 @@ async fn participant_that_does_not_rejoin_exits_when_drained() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn participant_that_gives_up_is_listed_without_a_gap() {
-    let (node, cluster) = single_node().await;
-    let pool = cluster.pool("idle").restarts(0, DEADLINE);
-    let member = pool.start(|_| Idle).unwrap();
-    call(&pool, Route::Any).await;
-    let mut events = cluster.groups().subscribe();
-    let participants = Name::from((Atom::of("tiebeam"), Atom::of("pool"), "idle"));
-    let failed = member.pid().clone();
-    let mut listed = vec![failed.clone()];
-    node.send_exit(&pool.workers()[0], Term::atom("kill"));
-    while listed != [member.pid().clone()] || *member.pid() == failed {
-        match with_deadline("the restart", events.recv()).await.unwrap() {
-            RegistryEvent::Joined { group, pid } if group == participants => listed.push(pid),
-            RegistryEvent::Left { pid, .. } => listed.retain(|it| *it != pid),
-            _ => {}
-        }
-        assert!(!listed.is_empty());
-    }
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn failed_participant_stays_visible_to_operators() {
-    let (node, cluster) = single_node().await;
-    let (pool, mut events) = (cluster.pool("idle"), cluster.groups().subscribe());
-    let member = pool.start(|_| Idle).unwrap();
-    call(&pool, Route::Any).await;
-    let known = [member.pid().clone(), pool.workers().remove(0)];
-    node.send_exit(member.pid(), Term::atom("kill"));
-    let placeholder = loop {
-        match with_deadline("a join", events.recv()).await.unwrap() {
-            RegistryEvent::Joined { pid, .. } if !known.contains(&pid) => break pid,
-            _ => {}
-        }
+async fn participant_beyond_its_restart_limit_stays_and_cordons_itself() {
+    let kit = two_nodes().await;
+    let pool = |at| {
+        let pool = kit.handle(at).pool("idle").replicas(1);
+        pool.restarts(0, DEADLINE).settle(Duration::ZERO)
     };
-    // The next instance replaces it.
-    with_deadline("the restart", node.wait_for_exit(&placeholder)).await;
-    call(&pool, Route::Any).await;
-    assert_ne!(*member.pid(), placeholder);
-    node.stop().await;
+    let member = pool(0).start(|_| Idle).unwrap();
+    call(&pool(0), Route::Any).await;
+    pool(1).start(|_| Idle).unwrap();
+    let (operator, manager) = (pool(0).operator(), member.pid().clone());
+    let open = || {
+        let participants = operator.participants().into_iter();
+        participants.filter(|it| !it.participant.cordoned).count()
+    };
+    until("both nodes", || open() == 2).await;
+
+    let has_moved = || {
+        let workers = pool(0).workers();
+        for worker in workers.iter().filter(|it| it.node == manager.node) {
+            kit.node(0).send_exit(worker, Term::atom("kill"));
+        }
+        workers.iter().any(|it| it.node != manager.node)
+    };
+    until("the move", has_moved).await;
+    assert_eq!((member.pid(), open()), (&manager, 1));
+    assert!(kit.handle(0).check_health().is_err());
+    operator.drain(NAMES[0], DEADLINE).await.unwrap();
 }

@@ -70,19 +70,27 @@ async fn recovered(cluster: &ClusterHandle) {
     eventually("the recovery", || cluster.check_health().ok()).await;
 }
 
-async fn exit_worker(node: &Node, pool: &ClusterPool, reason: &'static str) {
+async fn exit_worker(node: &Node, pool: &ClusterPool, reason: &'static str) -> tiebeam_node::Pid {
     pool.call::<_, u32>(Route::Any, &1, DEADLINE).await.unwrap();
-    node.send_exit(&pool.workers()[0], Term::atom(reason));
+    let worker = pool.workers().remove(0);
+    node.send_exit(&worker, Term::atom(reason));
+    worker
 }
 
 #[tokio::test]
-async fn pool_rejoins_without_a_handle() {
+async fn pool_outlasts_its_restart_limit_without_a_handle() {
     for reason in ["kill", "shutdown"] {
         let (node, cluster) = single_node().await;
         let pool = cluster.pool("echo").restarts(0, DEADLINE);
         pool.start(|_| Echo).unwrap();
-        exit_worker(&node, &pool, reason).await;
-        assert_down(&cluster, r#"pool <<"echo">>"#).await;
+        let first = exit_worker(&node, &pool, reason).await;
+        if reason == "kill" {
+            assert_down(&cluster, r#"pool <<"echo">>"#).await;
+        }
+        eventually("a new worker", || {
+            (pool.workers().into_iter()).find(|pid| *pid != first)
+        })
+        .await;
         let reply: u32 = pool.call(Route::Any, &7, DEADLINE).await.unwrap();
         assert_eq!(reply, 7);
         recovered(&cluster).await;
@@ -91,7 +99,7 @@ async fn pool_rejoins_without_a_handle() {
 }
 
 #[tokio::test]
-async fn ring_rejoins_after_an_outage_and_then_drains() {
+async fn ring_serves_after_an_outage_and_then_drains() {
     let (node, cluster) = single_node().await;
     let (ring, is_up) = (cluster.ring("users", 8), Arc::default());
     let member = ring.start(Database(Arc::clone(&is_up))).unwrap();
