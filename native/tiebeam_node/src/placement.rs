@@ -32,6 +32,7 @@
 // holds a singleton without Raft, `links` warns children of a stop, `mismatch` logs settings that
 // differ, and `restart` restarts a failed manager or a replica of a state machine.
 // `crash_loops` finds the slots that keep failing, and `failing` publishes them and such children.
+// `log_batch` logs each cause of a loss once.
 
 mod call_span;
 mod callbacks;
@@ -43,6 +44,7 @@ pub(crate) mod gate;
 mod holder;
 pub(crate) mod lease;
 pub(crate) mod links;
+pub(crate) mod log_batch;
 pub(crate) mod manager;
 mod mismatch;
 mod outgoing;

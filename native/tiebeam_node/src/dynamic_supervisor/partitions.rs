@@ -89,7 +89,7 @@ pub(super) struct Peers {
 /// The partitions that this node owns.
 pub(super) struct Partitions {
     pub(super) settings: Settings,
-    pub(super) warnings: Arc<Warnings>,
+    pub(super) warnings: Warnings,
     /// Notified when an import may have changed the stored children.
     pub(super) imports: watch::Sender<()>,
     pub(super) child_locks: Arc<ChildLocks>,
@@ -104,7 +104,7 @@ pub(super) struct Partitions {
 impl Partitions {
     pub(super) fn new(settings: Settings, me: NodeName) -> Self {
         Self {
-            warnings: Warnings::new(settings.node(), settings.name.clone()),
+            warnings: Warnings::new(settings.node(), &settings.name),
             imports: watch::Sender::new(()),
             child_locks: settings.node().extension(),
             unchecked: Mutex::new(settings.handoff.clone()),

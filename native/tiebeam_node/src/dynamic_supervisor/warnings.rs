@@ -1,26 +1,16 @@
 //! Logs what happens to children as one warning per cause, since a fault can affect thousands.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tiebeam_core::dynamic_supervisor::partition::DropCause;
 use tiebeam_wire::Term;
-use tokio::runtime::Handle;
 
 use crate::node::Node;
 use crate::node::loss;
 use crate::placement::failing::reason_text;
+use crate::placement::log_batch::LogBatch;
 use crate::term::name::Name;
 use crate::util::log::warn;
-use crate::util::sync::Mutex;
-
-/// Warnings are collected until one such period passes without any, or for [`MAX_PERIODS`].
-const BATCH_PERIOD: Duration = Duration::from_secs(1);
-const MAX_PERIODS: usize = 10;
-
-/// Maximum number of children that one warning names. All are counted.
-const MAX_EXAMPLES: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
@@ -106,73 +96,33 @@ impl Cause {
     }
 }
 
-pub(super) struct Warnings {
-    supervisor: Name,
-    services: Handle,
-    /// The count and the examples for each cause.
-    pending: Mutex<BTreeMap<Cause, (usize, Vec<String>)>>,
-}
+pub(super) struct Warnings(Arc<LogBatch<Cause>>);
 
 impl Warnings {
-    pub(super) fn new(node: &Node, supervisor: Name) -> Arc<Self> {
-        let services = node.runtime().services().clone();
-        Arc::new(Self {
-            supervisor,
-            services,
-            pending: Mutex::default(),
-        })
+    pub(super) fn new(node: &Node, supervisor: &Name) -> Self {
+        Self(LogBatch::new(node, supervisor.to_string(), log))
     }
 
-    pub(super) fn add(self: &Arc<Self>, cause: Cause, id: &[u8], reason: Option<&Term>) {
-        let mut pending = self.pending.lock();
-        if pending.is_empty() {
-            let warnings = Arc::clone(self);
-            self.services.spawn(async move {
-                for _ in 0..MAX_PERIODS {
-                    let count = warnings.count();
-                    tokio::time::sleep(BATCH_PERIOD).await;
-                    if warnings.count() <= count {
-                        break;
-                    }
-                }
-                warnings.flush();
-            });
-        }
-        let (count, examples) = pending.entry(cause).or_default();
-        *count += 1;
-        if examples.len() < MAX_EXAMPLES {
-            examples.push(match reason {
-                Some(reason) => format!(
-                    "{} ({})",
-                    Name::from_bytes_unchecked(id),
-                    reason_text(reason)
-                ),
-                None => Name::from_bytes_unchecked(id).to_string(),
-            });
-        }
-    }
-
-    fn count(&self) -> usize {
-        self.pending.lock().values().map(|(count, _)| count).sum()
+    pub(super) fn add(&self, cause: Cause, id: &[u8], reason: Option<&Term>) {
+        let id = || Name::from_bytes_unchecked(id);
+        self.0.add(cause, 1, || match reason {
+            Some(reason) => format!("{} ({})", id(), reason_text(reason)),
+            None => id().to_string(),
+        });
     }
 
     pub(super) fn flush(&self) {
-        let pending = std::mem::take(&mut *self.pending.lock());
-        for (cause, (count, examples)) in pending {
-            let examples = examples.join(", ");
-            let message = match cause {
-                Cause::StateDropped(DropCause::Busy | DropCause::NotStored) => {
-                    format!("{}: {}", cause.message(), loss::Cause::Shutdown)
-                }
-                _ => cause.message().to_owned(),
-            };
-            warn!(supervisor = %self.supervisor, count, %examples, "{message}");
-        }
+        self.0.flush();
     }
 }
 
-impl Drop for Warnings {
-    fn drop(&mut self) {
-        self.flush();
-    }
+fn log(supervisor: &str, cause: Cause, count: usize, examples: &[String]) {
+    let examples = examples.join(", ");
+    let message = match cause {
+        Cause::StateDropped(DropCause::Busy | DropCause::NotStored) => {
+            format!("{}: {}", cause.message(), loss::Cause::Shutdown)
+        }
+        _ => cause.message().to_owned(),
+    };
+    warn!(%supervisor, count, %examples, "{message}");
 }

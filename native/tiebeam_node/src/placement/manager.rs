@@ -188,7 +188,6 @@ impl Manager {
         let own = process.pid().clone();
         let (claims, work) = (self.spec.claims.clone(), Arc::clone(&self.work));
         let mut background = work.background();
-        let mut drop_log = std::pin::pin!(Arc::clone(&self.runners.dropped_casts).log());
         let (mut served, mut is_lagging) = (true, false);
         let mut updates = self.spec.updates();
         if self.spec.followers > 0 {
@@ -259,7 +258,6 @@ impl Manager {
                     None
                 }
                 never = &mut background => match never {},
-                never = &mut drop_log => match never {},
                 () = claims.lagging_changed(is_lagging) => {
                     is_lagging = !is_lagging;
                     Some(Event::Changed)
@@ -284,7 +282,7 @@ impl Manager {
             }
         }
         self.casts.close();
-        self.runners.dropped_casts.flush();
+        self.runners.dropped_casts.log.flush();
         deferred_log::flush().await;
         let failed = self.failed.take().filter(|_| !self.is_drained);
         failed.map_or(Ok(()), Err)

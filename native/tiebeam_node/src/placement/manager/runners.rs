@@ -74,7 +74,7 @@ impl Runners {
             attached: BTreeMap::new(),
             detached: BTreeMap::new(),
             started: 0,
-            dropped_casts: DroppedCasts::new(spec.name.clone(), spec.node().losses()),
+            dropped_casts: DroppedCasts::new(spec.node(), &spec.name),
             crash_loops,
             reporter,
             reports,

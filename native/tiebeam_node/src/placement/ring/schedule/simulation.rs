@@ -40,7 +40,7 @@ impl Source {
             .listen(Ipv4Addr::LOCALHOST.into())
             .epmd(EpmdMode::None, 0);
         let node = Node::start(config).await.unwrap();
-        let dropped = DroppedCasts::new("ring".into(), node.losses());
+        let dropped = DroppedCasts::new(&node, &"ring".into());
         let (sender, receiver) = queue::channel(&Limits::default(), &dropped);
         Self {
             server: node.spawn_anonymous().unwrap(),
