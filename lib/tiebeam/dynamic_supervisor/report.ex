@@ -171,7 +171,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
 
   defp text(:move_postponed, children, _cause) do
     "failed to move #{children}: the key-value store is full, or the state exceeds 8 MiB; " <>
-      "restarting each on this node with its state"
+      "each stays on this node, and moves later"
   end
 
   defp text(:moved_without_state, children, _cause) do

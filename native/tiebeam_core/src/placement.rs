@@ -80,10 +80,23 @@ use alloc::vec::Vec;
 
 use crate::hash::siphash;
 use crate::identity::NodeName;
+use crate::time::Duration;
 
 /// Maximum number of slots per task. Each is a claim, and every node scans all of them when a node
 /// joins or leaves.
 pub const MAX_SLOTS: usize = 4096;
+
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+
+/// The delay before a move is tried again, after this many earlier retries. Each attempt holds the
+/// work's requests, which is worth less for balance than for a drain.
+pub(crate) fn retry_delay(retries: u32, is_optional: bool) -> Duration {
+    let max = match is_optional {
+        true => MAX_RETRY_DELAY,
+        false => Duration::from_secs(16),
+    };
+    Duration::from_secs(4).doubled(retries, max)
+}
 
 /// The partition of a key, from 0 to `partitions - 1`; 0 if there are none.
 pub fn partition(key: &[u8], partitions: u32) -> u32 {

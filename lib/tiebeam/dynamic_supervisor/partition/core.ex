@@ -55,7 +55,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:request_turn, children :: pos_integer}
           | {:store, Store.request()}
           | {:start, id, spec :: binary, state :: binary | nil, await_ready? :: boolean}
-          | {:register | :warn_links | :stop | :kill, id}
+          | {:register | :admit | :warn_links | :stop | :kill, id}
           | {:drain, id, Native.release_mode()}
           | {:stalled, total :: non_neg_integer}
           | {:reply, non_neg_integer, id, reply}

@@ -27,6 +27,7 @@ mod tests;
 
 use alloc::vec::Vec;
 
+use super::retry_delay;
 use crate::shutdown::{Progress, STALL_TIMEOUT, Step, StopPlan};
 use crate::time::{Duration, Instant};
 
@@ -354,7 +355,7 @@ impl Release {
             actions.push(Action::GiveUp);
             self.stop(now, false, actions);
         } else {
-            let backoff = MAX_HOLD.doubled(self.failures, STALL_TIMEOUT);
+            let backoff = retry_delay(self.failures, false);
             self.failures = self.failures.saturating_add(1);
             (self.phase, self.timer) = (Phase::Postponed, Some((now + backoff, Timer::Hold)));
             actions.push(Action::Admit);

@@ -267,6 +267,7 @@ impl Driver {
             Effect::Drain(id, mode) => {
                 self.with_instance(&id, |it| it.command(Command::Drain(mode)))
             }
+            Effect::Admit(id) => self.with_instance(&id, |it| it.command(Command::Admit)),
             Effect::Forward(request, id) => self.forward(request, id),
             // The events must follow the remaining effects.
             Effect::ReadPeers => self.needs_peers = true,

@@ -73,7 +73,7 @@ impl Cause {
             }
             Self::MovePostponed => {
                 "failed to move children because the store is full, or their states exceed 8 MiB; \
-                 restarting them on this node with their states"
+                 they stay on this node, and move later"
             }
             Self::MovedWithoutState => {
                 "moved children without their states; enable `DynamicSupervisor::handoff`"

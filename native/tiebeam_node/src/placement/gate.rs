@@ -29,7 +29,7 @@ use caller::Envelope;
 pub(crate) use caller::{Kind, Target, send};
 pub(crate) use gated::Gated;
 pub(crate) use identity::Identity;
-pub(crate) use release::Draining;
+pub(crate) use release::{Draining, admit};
 pub(crate) use server::{ServerProcess, killed};
 use value::AnyValue;
 

@@ -73,7 +73,10 @@ pub(super) enum Process {
     Starting,
     Running,
     Draining,
+    /// It is held, and its state is taken.
     Drained,
+    /// The partition has told it to serve again, and keeps the state until it does.
+    Resuming,
     /// The partition has told it to stop, and awaits its exit at least until this time.
     Stopping(Instant),
     Killed,

@@ -29,6 +29,9 @@ pub enum Effect {
     /// report `Drained`. Repeated if the mode becomes more urgent. An optional drain is declined if
     /// the child's exit could reach another child.
     Drain(ChildId, Mode),
+    /// Let a drained child serve again, and report [`Handoff::Kept`](super::Handoff::Kept). A child
+    /// that cannot, exits.
+    Admit(ChildId),
     /// Before the [`Effect::Stop`] that follows, warn every child that this one's exit can reach
     /// through links, on any node. The warning lasts as long as the stop may take, and becomes
     /// [a fact](crate::dynamic_supervisor::ExitFacts::is_link_warned) of their exits. The stop
@@ -147,7 +150,7 @@ pub enum Notice {
     CrashedWithState,
     /// It is killed while it stops, because its release timeout or the stop's time has run out.
     ShutdownCutShort,
-    /// The store had no room for its state, so it restarts here with that, and moves later.
+    /// The store had no room for its state, so it runs on here, and moves later.
     MovePostponed,
     /// It was stopped for a move, and cannot hand off its state.
     MovedWithoutState,

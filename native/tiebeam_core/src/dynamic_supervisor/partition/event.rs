@@ -108,7 +108,8 @@ pub enum Handoff {
     Stateless,
     /// The callback failed, or the state is too large.
     Failed,
-    /// An optional drain was declined, and the child runs on.
+    /// The child runs on: an optional drain was declined, or it was
+    /// [admitted](super::Effect::Admit).
     Kept,
     /// A stop gave up on the busy child.
     GaveUp,

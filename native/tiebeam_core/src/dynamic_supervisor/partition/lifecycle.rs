@@ -169,6 +169,7 @@ impl Partition {
             return;
         };
         let had_handoff = core::mem::take(&mut child.has_handoff);
+        let is_cancelled = child.process == Process::Draining && self.release.is_none();
         (child.process, child.has_stalled) = (Process::Drained, handoff == Handoff::GaveUp);
         let has_stalled = child.has_stalled;
         match handoff {
@@ -186,6 +187,9 @@ impl Partition {
         if !has_stalled && !self.is_store_full() {
             self.record_handoff();
         }
+        if is_cancelled {
+            self.admit(id);
+        }
         self.advance(id);
     }
 
@@ -197,7 +201,9 @@ impl Partition {
         };
         match child.process {
             Process::Starting => self.kill(id),
-            Process::Running | Process::Draining | Process::Drained if !self.is_suspended => {
+            Process::Running | Process::Draining | Process::Drained | Process::Resuming
+                if !self.is_suspended =>
+            {
                 (child.process, child.has_handoff) = (Process::Stopping(self.now), false);
                 if child.record != Record::Deleted && !self.has_mutation(Mutation::NeverWarnsLinks)
                 {

@@ -189,9 +189,9 @@ impl Partition {
             }
             (StoreRequest::Prune(_), Done) => {}
             (StoreRequest::Save(batch), Done) => self.on_saved(&batch),
-            (StoreRequest::Save(batch), Rejected) => self.on_save_rejected(&batch),
+            (StoreRequest::Save(batch), Rejected) => self.on_batch_rejected(&batch),
             (StoreRequest::SavePart(_, following), Done) => self.on_part_saved(following),
-            (StoreRequest::SavePart(..), Rejected) => self.on_part_rejected(),
+            (StoreRequest::SavePart(..), Rejected) => self.on_store_full(),
             (StoreRequest::Reserve(ids), Done) => self.on_reserved(ids.len()),
             (StoreRequest::Reserve(_), Rejected) => self.on_reserve_rejected(),
             (request, _) => {

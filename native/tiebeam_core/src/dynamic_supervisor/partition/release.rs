@@ -1,6 +1,6 @@
 //! A partition's graceful release, and its exit.
 //!
-//! Each child is drained, its state is stored, and it is stopped. If that takes longer than
+//! Each child is drained, held until its state is stored, and stopped. If that takes longer than
 //! [`DETACH_DELAY`], the partition *reserves* the remaining children and gives up its claim. The
 //! next owner starts all others, and each reserved child as soon as it is off the list. A busy
 //! child therefore delays only itself, even if it calls a neighbour, and the store never has to
@@ -16,12 +16,10 @@
 //! |---|---|
 //! | `deadline` | when a stop gives up |
 //! | `window`, `turn` | how many children drain at a time, in a partition and on a node |
-//! | `stay` | the children that do not move for balance |
+//! | `stay` | the children that do not move for balance, or whose states do not fit |
 //! | `large` | the states that exceed a batch |
-//! | `full_store` | the states that do not fit |
 
 mod deadline;
-mod full_store;
 mod large;
 mod stay;
 mod turn;
@@ -36,7 +34,7 @@ use super::mutation::Mutation;
 use super::queue::{Job, RETRY_DELAY};
 use super::{Batch, ChildId, DropCause, Effect, Notice, Partition, Reply, Timer};
 use crate::dynamic_supervisor::parts::PART_BYTES;
-use crate::placement::release::{Mode, SAMPLE_INTERVAL};
+use crate::placement::release::{MAX_HOLD, Mode, SAMPLE_INTERVAL};
 use crate::shutdown::{Progress, Step, StopPlan};
 use crate::time::{Duration, Instant};
 use large::LargeStates;
@@ -62,6 +60,8 @@ pub(super) struct Releasing {
     handed_off: Instant,
     /// When the children that have failed to move try again.
     retry_at: Option<Instant>,
+    /// The number of those attempts since a state was last stored.
+    retries: u32,
     window: Window,
     pub(super) large: LargeStates,
     turn: Turn,
@@ -72,8 +72,6 @@ pub(super) struct Releasing {
     /// Without voters, whether the next owner may still lack acknowledged writes.
     needs_flush: bool,
     is_store_full: bool,
-    /// Whether children have restarted here for lack of room, and no state was stored since.
-    is_postponed: bool,
     /// Without voters, whether another node owns the partition too.
     is_lost: bool,
 }
@@ -85,10 +83,8 @@ pub(super) enum ReleaseTimer {
     Turn,
     /// While set, delays the reservation.
     Reserve,
-    /// While set, delays the next batch.
+    /// While set, delays the next batch or part.
     Save,
-    /// While set, delays the next part.
-    SavePart,
     /// Checks a stop's progress, or else the children that stay.
     Review,
     Skip(ChildId),
@@ -100,7 +96,7 @@ impl Partition {
     pub(super) fn on_release(&mut self, mode: Mode) {
         if self.release.is_none() {
             if mode == Mode::Optional && self.must_decline() {
-                return self.decline(REVIEW_INTERVAL);
+                return self.decline();
             }
             return self.begin_release(mode);
         }
@@ -127,15 +123,15 @@ impl Partition {
             began: self.now,
             handed_off: self.now,
             retry_at: None,
+            retries: 0,
             window: Window::default(),
-            large: LargeStates::new(self.now),
+            large: LargeStates::default(),
             turn: Turn::None,
             is_paced: has_peers && !self.has_mutation(Mutation::NeverDetaches),
             reservation: None,
             has_saved: false,
             needs_flush: self.settings.eventual,
             is_store_full: false,
-            is_postponed: false,
             is_lost: false,
         });
         self.escalate(mode);
@@ -161,12 +157,12 @@ impl Partition {
             Mode::Stop(plan) => {
                 let timeout = self.settings.release_timeout;
                 release.progress = Some(plan.watch(self.now, Step::State, timeout));
-                (release.began, release.is_postponed) = (self.now, false);
+                release.began = self.now;
             }
             Mode::Drain if release.is_optional => {}
             Mode::Drain | Mode::Optional => return false,
         }
-        (release.is_optional, release.retry_at) = (false, None);
+        (release.is_optional, release.retry_at, release.retries) = (false, None, 0);
         true
     }
 
@@ -186,6 +182,10 @@ impl Partition {
 
     pub(super) fn has_lost(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.is_lost)
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.release.as_ref().is_some_and(Releasing::is_stop)
     }
 
     pub(super) fn is_detached(&self) -> bool {
@@ -208,7 +208,7 @@ impl Partition {
         };
         match child.process {
             Process::Running if !stays => return release.window.enqueue(id, child.has_handoff),
-            Process::Starting | Process::Running | Process::Draining => return,
+            Process::Starting | Process::Running | Process::Draining | Process::Resuming => return,
             _ => release.window.finish_drain(id),
         }
         let unsaved = child
@@ -223,9 +223,11 @@ impl Partition {
         let Some(child) = self.children.get(id) else {
             return;
         };
+        // In a stop it will not serve again, and its cleanup code must run before the lease can end.
+        // Without voters, only its name keeps the next owner from starting it without a state.
+        let is_held = child.is_unsaved && (self.settings.eventual || !self.is_stopping());
         match child.process {
-            // Without voters, only its name keeps the next owner from starting it without a state.
-            Process::Drained if !(self.settings.eventual && child.is_unsaved) => self.stop(id),
+            Process::Drained if !is_held => self.stop(id),
             Process::Idle if child.casts == Casts::Waiting && self.is_suspended => {}
             Process::Idle if child.casts == Casts::Waiting => self.start(id),
             Process::Idle if !child.is_unsaved && !child.needs_update => self.forget(id),
@@ -248,13 +250,12 @@ impl Partition {
         if self.release.is_none() || self.is_suspended || self.abortable_starts().next().is_some() {
             return;
         }
-        while self.may_drain()
-            && !self.awaits_turn()
+        while !self.awaits_turn()
             && let Some(release) = &mut self.release
             && let Some(id) = release.admit()
         {
             match self.children.get_mut(&id) {
-                Some(child) if child.process == Process::Running => {
+                Some(child) if child.process == Process::Running && !child.is_kept => {
                     child.process = Process::Draining;
                     let skip_delay = release.window.skip_delay();
                     self.set_release_timer(ReleaseTimer::Skip(id.clone()), skip_delay);
@@ -322,19 +323,48 @@ impl Partition {
         self.on_states_saved(&ids);
     }
 
+    pub(super) fn on_batch_rejected(&mut self, batch: &Batch) {
+        match &mut self.release {
+            // Balance is not worth a state.
+            Some(release) if release.is_cancellable() => return self.cancel_release(),
+            Some(release) => release.window.shrink_batches(batch.states.len()),
+            None => {}
+        }
+        self.on_store_full();
+    }
+
+    /// The store is often full only until the next owners have consumed earlier batches. If it stays
+    /// full, the children stay too, except in a stop.
+    pub(super) fn on_store_full(&mut self) {
+        let may_stay = !self.settings.eventual && !self.is_suspended;
+        let patience = self.patience().min(MAX_HOLD);
+        let Some(release) = &mut self.release else {
+            return;
+        };
+        release.is_store_full = true;
+        let is_stuck = release.retries > 0 || self.now.since(release.handed_off) >= patience;
+        if is_stuck && may_stay && !release.is_stop() {
+            for id in self.children.keys().cloned().collect::<Vec<_>>() {
+                self.keep(&id);
+            }
+        }
+        self.set_release_timer(ReleaseTimer::Save, RETRY_DELAY);
+    }
+
+    pub(super) fn is_store_full(&self) -> bool {
+        self.release.as_ref().is_some_and(|it| it.is_store_full)
+    }
+
     fn on_states_saved(&mut self, ids: &[ChildId]) {
         let Some(release) = &mut self.release else {
             return;
         };
         (release.has_saved, release.is_store_full) = (true, false);
-        release.needs_flush = false;
+        (release.needs_flush, release.retries) = (false, 0);
         release.window.grow_batches();
         for id in ids {
             release.window.remove(id);
             release.large.remove(id);
-        }
-        if release.is_postponed {
-            self.end_postponement();
         }
         for id in ids {
             if let Some(child) = self.children.get_mut(id) {
@@ -430,7 +460,7 @@ impl Partition {
                 }
             }
             ReleaseTimer::Kill(id) => self.cut_shutdown(&id),
-            ReleaseTimer::Reserve | ReleaseTimer::Save | ReleaseTimer::SavePart => {}
+            ReleaseTimer::Reserve | ReleaseTimer::Save => {}
         }
     }
 
@@ -483,7 +513,7 @@ impl Releasing {
     /// Returns the next child to drain. Each busy one delays the next, so a release that must end
     /// stops pacing them once there are many.
     fn admit(&mut self) -> Option<ChildId> {
-        let is_overdue = !self.is_optional && !self.is_postponed && self.window.has_many_slow();
+        let is_overdue = !self.is_optional && self.window.has_many_slow();
         self.window.admit(self.is_paced && !is_overdue)
     }
 

@@ -8,19 +8,15 @@ use alloc::vec::Vec;
 
 use super::slot::SlotState;
 use super::{Action, Reconciler};
-use crate::placement::MAX_PINS;
-use crate::time::{Duration, Instant};
-
-/// Initial and maximum delay before movable slots are offered again. Each attempt changes every
-/// node's view, so attempts are batched and back off.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const MAX_RETRY: Duration = Duration::from_secs(30);
+use crate::placement::{MAX_PINS, MAX_RETRY_DELAY, retry_delay};
+use crate::time::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Declined {
     /// The slots that are not released for balance.
     pub slots: BTreeSet<usize>,
-    /// The subset that is offered again at `retry_at`.
+    /// The subset that is offered again at `retry_at`. Each attempt changes every node's view, so
+    /// they share one.
     movable: BTreeSet<usize>,
     pub retry_at: Option<Instant>,
     /// The time of the last retry, and the number of recent ones.
@@ -36,7 +32,7 @@ impl Declined {
     }
 
     fn recent_retries(&self, now: Instant) -> u32 {
-        let is_recent = |(at, _): &(Instant, u32)| now.since(*at) < MAX_RETRY.times(2);
+        let is_recent = |(at, _): &(Instant, u32)| now.since(*at) < MAX_RETRY_DELAY.times(2);
         self.last_retry.filter(is_recent).map_or(0, |last| last.1)
     }
 }
@@ -83,7 +79,7 @@ impl Reconciler {
         if self.stopped || !self.declined.slots.contains(&slot) {
             return;
         }
-        let backoff = FIRST_RETRY.doubled(self.declined.recent_retries(now), MAX_RETRY);
+        let backoff = retry_delay(self.declined.recent_retries(now), true);
         let delay = backoff.max(self.settings.settle.times(2));
         self.declined.movable.insert(slot);
         self.declined.retry_at.get_or_insert(now + delay);

@@ -79,7 +79,7 @@ fn a_drain_never_gives_up_whatever_the_timeout() {
 fn a_failed_drain_serves_until_it_is_retried_or_becomes_a_stop() {
     let mut events = vec![(1, Finished), (2, Failed)];
     let log = play(CHILD, Mode::Drain, &events);
-    assert_eq!(log[2..4], [(2, Admit), (3502, Hold)]);
+    assert_eq!(log[2..4], [(2, Admit), (4002, Hold)]);
     events.extend([(10, Escalated(STOP)), (11, Finished), (12, Failed)]);
     let log = play(CHILD, Mode::Drain, &events);
     let steps = [(10, Hold), (11, TakeState), (12, GiveUp), (12, Stop)];

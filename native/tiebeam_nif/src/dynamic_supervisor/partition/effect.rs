@@ -15,6 +15,7 @@ mirror! {
         Drain(id, mode),
         Forward(number, id),
         ReadPeers,
+        Admit(id),
         WarnLinks(id),
         Stop(id),
         Kill(id),

@@ -80,7 +80,7 @@ impl<'a> Draining<'a> {
                         watcher.report(Event::Stale);
                     }
                     let replied = gate.replied();
-                    self.admit();
+                    admit(server, gate);
                     self.begin(async {
                         replied.await;
                         Event::Finished
@@ -108,7 +108,7 @@ impl<'a> Draining<'a> {
                 Action::Shed => gate.shed(),
                 Action::Stalled(total) => server.node().stop_stalled(total),
                 Action::Resume => {
-                    self.admit();
+                    admit(server, gate);
                     return action;
                 }
                 Action::GiveUp => {
@@ -119,11 +119,12 @@ impl<'a> Draining<'a> {
             }
         }
     }
+}
 
-    fn admit(&self) {
-        drop(self.server.system_request(Term::atom("resume")));
-        self.gate.open();
-    }
+/// Lets a held server serve again.
+pub(crate) fn admit(server: &ServerProcess, gate: &Gate) {
+    drop(server.system_request(Term::atom("resume")));
+    gate.open();
 }
 
 /// Waits until the server has handled its mailbox. A `sys` request is a barrier.

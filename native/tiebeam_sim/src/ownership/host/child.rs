@@ -5,7 +5,7 @@ mod drain;
 use std::collections::VecDeque;
 use std::mem::take;
 
-use tiebeam_core::dynamic_supervisor::partition::Event;
+use tiebeam_core::dynamic_supervisor::partition::{Event, Handoff};
 use tiebeam_core::dynamic_supervisor::{self, CallFailure, Exit, ExitFacts, ExitReason};
 use tiebeam_core::placement::release::Mode;
 use tiebeam_core::shutdown::StopPlan;
@@ -254,6 +254,10 @@ impl Child {
                 }
             }
             (Message::Drain(mode), Phase::Running) => self.begin_drain(world, mode),
+            (Message::Admit, Phase::Drained) => {
+                self.phase = Phase::Running;
+                self.report(world, Event::Drained(child_id(self.id), Handoff::Kept));
+            }
             (Message::Encoded(hold), _) => self.on_encoded(world, hold),
             (Message::Interrupt(exit), Phase::Running) => {
                 self.interruption.get_or_insert(exit);
@@ -268,6 +272,7 @@ impl Child {
             }
             (
                 Message::Drain(_)
+                | Message::Admit
                 | Message::Work(_)
                 | Message::Interrupt(_)
                 | Message::Stop

@@ -95,6 +95,7 @@ pub(crate) enum Message {
     /// A deferred reply is due.
     Answer(ReplyTo),
     Drain(Mode),
+    Admit,
     /// The state has been taken, in the hold with this number.
     Encoded(u32),
     /// Hand off the state, then exit.

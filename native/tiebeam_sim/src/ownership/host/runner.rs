@@ -277,6 +277,7 @@ impl Runner {
             }
             Effect::Register(id) => world.send(self.children[&id[0]], Message::Register),
             Effect::Drain(id, mode) => world.send(self.children[&id[0]], Message::Drain(mode)),
+            Effect::Admit(id) => world.send(self.children[&id[0]], Message::Admit),
             Effect::WarnLinks(id) => world.send(self.children[&id[0]], Message::LinkWarning),
             Effect::Stop(id) => world.send(self.children[&id[0]], Message::Stop),
             Effect::Kill(id) => self

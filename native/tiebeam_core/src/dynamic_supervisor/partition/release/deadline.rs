@@ -75,8 +75,7 @@ impl Partition {
         if !self.is_suspended && self.children.values().any(is_awaited) {
             return;
         }
-        let lacks_room = release.large.is_rejected && !release.large.is_empty();
-        let cause = match release.is_store_full || lacks_room {
+        let cause = match self.is_store_full() {
             true => DropCause::StoreFull,
             false => DropCause::NotStored,
         };

@@ -1,32 +1,21 @@
 //! The states that exceed a batch.
 //!
 //! They are stored one at a time, and only while no smaller state waits. With voters each takes
-//! several writes, for which the store may have no room or no time:
-//!
-//! | release | outcome |
-//! |---|---|
-//! | for balance | the child restarts here with its state, and stays |
-//! | any other on a node that keeps running | the release is [postponed](super::full_store) |
-//! | a stop | retried until it [gives up](super::deadline), and drops the state |
+//! several writes.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::super::stored_states::part_batch;
-use super::super::{Batch, ChildId, DropCause, Notice, Partition, StoreRequest, Timer};
-use super::{Job, Mutation, Process, RETRY_DELAY, ReleaseTimer};
+use super::super::{Batch, ChildId, DropCause, Partition, StoreRequest, Timer};
+use super::{Job, Mutation, ReleaseTimer};
 use crate::dynamic_supervisor::parts::{MAX_STATE_BYTES, Part};
-use crate::time::Instant;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in super::super) struct LargeStates {
     queued: BTreeSet<ChildId>,
-    /// When the first of them was queued, or a part was last stored.
-    progress: Instant,
     write: Option<Write>,
-    /// Whether the store has had no room for the last part.
-    pub(super) is_rejected: bool,
     /// The keys of parts that must be deleted.
     abandoned: Vec<Vec<u8>>,
 }
@@ -46,16 +35,6 @@ impl Write {
 }
 
 impl LargeStates {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            queued: BTreeSet::new(),
-            progress: now,
-            write: None,
-            is_rejected: false,
-            abandoned: Vec::new(),
-        }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.queued.is_empty()
     }
@@ -77,52 +56,25 @@ impl Partition {
             return;
         };
         if bytes <= MAX_STATE_BYTES {
-            if release.large.is_empty() {
-                release.large.progress = self.now;
-            }
             release.large.queued.insert(id.clone());
         } else if release.is_stop() || child.history.failed_starts > 0 {
             self.abandon_large(id);
             self.drop_state(id, DropCause::TooLarge);
-        } else if child.process == Process::Idle {
-            self.restart_here(id);
         } else {
-            self.stop(id);
+            self.keep(id);
         }
     }
 
-    /// Queues the next write, or postpones the move. No write of a handoff may be in flight.
+    /// Queues the next write. No write of a handoff may be in flight.
     pub(super) fn continue_large(&mut self) {
-        let Some(release) = self.release.as_ref().filter(|it| !it.large.is_empty()) else {
-            return;
-        };
-        let is_stuck = self.now.since(release.large.progress) >= self.patience()
-            && !release.is_stop()
-            && !self.settings.eventual;
-        let is_due = release.window.is_idle()
+        if let Some(release) = &self.release
+            && !release.large.is_empty()
+            && release.window.is_idle()
             && !release.needs_flush
-            && !self.timers.is_set(&Timer::Release(ReleaseTimer::SavePart));
-        if is_stuck && release.is_optional {
-            for id in release.large.queued.clone() {
-                if self.children.get(&id).map(|it| it.process) == Some(Process::Idle) {
-                    self.restart_here(&id);
-                }
-            }
-        } else if is_stuck {
-            if let Some(release) = &mut self.release {
-                (release.is_store_full, release.large.progress) = (true, self.now);
-            }
-            self.postpone();
-        } else if is_due {
+            && !self.timers.is_set(&Timer::Release(ReleaseTimer::Save))
+        {
             self.store.push_once(Job::SaveLarge);
         }
-    }
-
-    fn restart_here(&mut self, id: &ChildId) {
-        self.abandon_large(id);
-        self.keep(id);
-        self.notify(id, Notice::MovePostponed);
-        self.start(id);
     }
 
     pub(in super::super) fn next_large_write(&mut self) -> Option<StoreRequest> {
@@ -146,23 +98,17 @@ impl Partition {
 
     pub(in super::super) fn on_part_saved(&mut self, following: usize) {
         let is_last = following == 0 || self.has_mutation(Mutation::SkipsParts);
-        self.record_progress();
-        let Some(large) = self.release.as_mut().map(|release| &mut release.large) else {
+        self.record_handoff();
+        let Some(release) = &mut self.release else {
             return;
         };
-        (large.progress, large.is_rejected) = (self.now, false);
+        release.is_store_full = false;
+        let large = &mut release.large;
         if let Some(write) = large.write.take_if(|_| is_last) {
             self.on_states_saved(&[write.id]);
         } else if let Some(write) = &mut large.write {
             write.index += 1;
         }
-    }
-
-    pub(in super::super) fn on_part_rejected(&mut self) {
-        if let Some(release) = &mut self.release {
-            release.large.is_rejected = true;
-        }
-        self.set_release_timer(ReleaseTimer::SavePart, RETRY_DELAY);
     }
 
     /// Stops storing a child's state, and deletes its parts, including one in flight.

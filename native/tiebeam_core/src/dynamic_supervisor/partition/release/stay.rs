@@ -4,16 +4,18 @@
 //! moves all the same, so that new children spread, and keeps these children reserved. The owner
 //! [forwards](Effect::Forward) their requests. Each stays until it exits, and then restarts on the
 //! owner, or until a release that is not optional. Those with a handoff try again, with backoff.
+//!
+//! In a drain too, the children stay while the store has no room for their states.
 
-use super::super::{ChildId, Effect, Partition, Timer};
-use super::{Child, Job, Mutation, Process, Record};
+use alloc::vec::Vec;
+
+use super::super::{ChildId, Effect, Notice, Partition, Timer};
+use super::{Child, Job, Mutation, Process, Record, ReleaseTimer};
+use crate::placement::retry_delay;
 use crate::time::Duration;
 
 /// How often a partition checks whether it can move after all, or its children may still stay.
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Minimum time until the children that have failed to move try again.
-const MIN_BACKOFF: Duration = Duration::from_secs(60);
 
 impl Partition {
     /// Whether a move for balance must not stop this child's process.
@@ -50,9 +52,33 @@ impl Partition {
         self.peers.is_empty() && self.children.values().any(is_needed)
     }
 
-    pub(super) fn decline(&mut self, duration: Duration) {
+    pub(super) fn decline(&mut self) {
         self.effects.push(Effect::Decline);
-        self.set_timer(Timer::Movable, duration);
+        self.set_timer(Timer::Movable, REVIEW_INTERVAL);
+    }
+
+    /// Undoes a release that has not detached. No write may be in flight.
+    pub(super) fn cancel_release(&mut self) {
+        (self.release, self.is_loaded) = (None, false);
+        self.decline();
+        self.reload(None);
+        self.children.values_mut().for_each(|it| it.is_kept = false);
+        for id in self.children.keys().cloned().collect::<Vec<_>>() {
+            self.admit(&id);
+        }
+        self.advance_all();
+    }
+
+    /// Lets a held child serve again, unless the store has its state.
+    pub(in super::super) fn admit(&mut self, id: &ChildId) {
+        if let Some(child) = self.children.get_mut(id)
+            && (child.record, child.process) == (Record::Stored, Process::Drained)
+            && child.is_unsaved
+            && !self.is_suspended
+        {
+            child.process = Process::Resuming;
+            self.effects.push(Effect::Admit(id.clone()));
+        }
     }
 
     pub(in super::super) fn check_movable(&mut self) {
@@ -65,10 +91,16 @@ impl Partition {
     }
 
     pub(in super::super) fn on_kept(&mut self, id: &ChildId) {
-        let child = self.children.get_mut(id);
-        let Some(child) = child.filter(|child| child.process == Process::Draining) else {
+        let Some(child) = self.children.get_mut(id) else {
             return;
         };
+        match child.process {
+            Process::Draining => {}
+            Process::Resuming => {
+                (child.state, child.is_unsaved, child.has_handoff) = (None, false, true);
+            }
+            _ => return,
+        }
         child.process = Process::Running;
         // Otherwise the drain has become more urgent since, and is repeated.
         if self.release.as_ref().is_some_and(|it| it.is_optional) {
@@ -78,13 +110,23 @@ impl Partition {
         self.advance(id);
     }
 
-    /// Lets a child stay until the next attempt. Waiting for as long as the release has taken
-    /// doubles the backoff each time.
+    /// Lets a child stay until the next attempt. No write of its state may be in flight, or the
+    /// store could end up with the outdated state of a running child.
     pub(super) fn keep(&mut self, id: &ChildId) {
-        if let (Some(release), Some(child)) = (&mut self.release, self.children.get_mut(id)) {
-            child.is_kept = true;
-            let backoff = self.now.since(release.began).max(MIN_BACKOFF);
-            release.retry_at.get_or_insert(self.now + backoff);
+        let (Some(release), Some(child)) = (&mut self.release, self.children.get_mut(id)) else {
+            return;
+        };
+        child.is_kept = true;
+        let delay = retry_delay(release.retries, release.is_optional);
+        release.retry_at.get_or_insert(self.now + delay);
+        let (process, is_stored) = (child.process, child.record == Record::Stored);
+        if child.is_unsaved && is_stored && matches!(process, Process::Drained | Process::Idle) {
+            self.on_child_left(id);
+            self.notify(id, Notice::MovePostponed);
+            match process {
+                Process::Idle => self.start(id),
+                _ => self.admit(id),
+            }
         }
     }
 
@@ -95,7 +137,7 @@ impl Partition {
             return false;
         };
         let may_stay = match child.process {
-            Process::Running => self.stays(child) || release.is_postponed,
+            Process::Running => self.stays(child),
             Process::Draining => !release.is_optional && release.window.is_slow(id),
             _ => false,
         };
@@ -117,8 +159,9 @@ impl Partition {
         };
         let may_settle = release.is_optional && release.reservation.is_some();
         if release.retry_at.take_if(|at| self.now >= *at).is_some() {
+            release.retries = release.retries.saturating_add(1);
             self.children.values_mut().for_each(|it| it.is_kept = false);
-            self.restart_release_timers();
+            self.set_release_timer(ReleaseTimer::AbortStarts, self.patience().divided(5));
             self.advance_all();
         }
         if !may_settle {

@@ -38,6 +38,7 @@ impl SlowHost {
                     Effect::Stop(id) | Effect::Kill(id) => {
                         events.push_back(Event::Exited(id, Exit::Shutdown));
                     }
+                    Effect::Admit(id) => events.push_back(Event::Drained(id, Handoff::Kept)),
                     Effect::Start { id, .. } => self.pending.push_back(started(id)),
                     Effect::Drain(id, _) => {
                         let drained = Event::Drained(id, self.handoff.clone());
@@ -150,24 +151,55 @@ fn is_drop(effect: &Effect) -> bool {
 fn full_store_postpones_detached_release() {
     for mode in [Mode::Optional, Mode::Drain] {
         let mut host = postponed(mode);
+        // Between two attempts.
+        host.run_for(2);
         let mut children = host.host.partition.children.values();
         assert!(children.len() > 100);
         assert!(children.all(|child| child.process == child::Process::Running));
 
-        let is_restart = |effect: &Effect| matches!(effect, Effect::Start { state: Some(_), .. });
-        let before = host.count(is_restart);
-        host.run_for(60);
-        assert!((3..=4).contains(&(host.count(is_restart) - before)));
+        let is_admission = |effect: &Effect| matches!(effect, Effect::Admit(_));
+        let before = host.count(is_admission);
+        host.run_for(30);
+        assert!(host.count(is_admission) > before);
 
         host.is_store_full = false;
-        host.run_for(30);
+        host.run_for(45);
         assert_eq!(host.effects.last(), Some(&Effect::Exit));
         assert_eq!(host.count(is_drop), 0);
-        assert_eq!(
-            host.count(|e| matches!(e, Effect::Start { state: None, .. })),
-            0
-        );
+        assert_eq!(host.count(|e| matches!(e, Effect::Start { .. })), 0);
     }
+}
+
+#[test]
+fn child_is_held_until_its_state_is_stored_or_its_node_stops() {
+    let stop = Effect::Stop(id(0));
+    let drained = Event::Drained(id(0), Handoff::State([7].into()));
+    for event in [Event::Store(StoreReply::Done), Event::Release(STOP)] {
+        let mut host = Host::running(1, Restart::Permanent);
+        host.send(Event::Release(Mode::Drain));
+        assert!(!host.send(drained.clone()).contains(&stop));
+        assert!(host.send(event).contains(&stop));
+    }
+    let mut host = Host::running(1, Restart::Permanent);
+    host.send(Event::Release(STOP));
+    assert!(host.send(drained).contains(&stop));
+}
+
+#[test]
+fn child_that_exits_instead_of_serving_again_keeps_its_state() {
+    let mut host = Host::running(1, Restart::Permanent);
+    host.send(Event::Release(Mode::Optional));
+    host.send(Event::Drained(id(0), Handoff::State([7].into())));
+    let effects = host.send(Event::Store(StoreReply::Rejected));
+    assert!(effects.contains(&Effect::Admit(id(0))));
+    host.send(Event::Exited(id(0), Exit::Interrupted));
+    let mut effects = host.send(Event::Store(StoreReply::Loaded {
+        reserved: Vec::new(),
+        children: vec![(id(0), spec(Restart::Permanent))],
+        batches: Vec::new(),
+    }));
+    effects.extend(host.pass(1));
+    assert_eq!(starts_with_state(&effects), Some(true));
 }
 
 #[test]

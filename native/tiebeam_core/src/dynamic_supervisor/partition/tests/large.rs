@@ -27,6 +27,7 @@ fn release(host: &mut Host, mode: Mode, parts: usize) -> (Vec<Batch>, Vec<Effect
                     };
                     Event::Drained(child, Handoff::State(state.into()))
                 }
+                Effect::Admit(id) => Event::Drained(id, Handoff::Kept),
                 Effect::Stop(id) => Event::Exited(id, Exit::Shutdown),
                 Effect::Start { id, .. } => Event::Started {
                     id,
@@ -103,7 +104,8 @@ fn node_that_keeps_running_keeps_a_state_without_room() {
         let mut host = Host::running(2, Restart::Permanent);
         let (batches, effects) = release(&mut host, mode, 2);
         assert_eq!((dropped(&effects), batches.len()), (vec![], 1));
-        assert_eq!(starts_with_state(&effects), Some(true));
+        assert!(effects.contains(&Effect::Admit(id(0))));
+        assert_eq!(starts_with_state(&effects), None);
         assert_eq!(host.partition.is_settled(), mode == Mode::Optional);
     }
 }

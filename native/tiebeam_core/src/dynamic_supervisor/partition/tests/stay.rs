@@ -12,13 +12,13 @@ fn mixed() -> Host {
     host
 }
 
-/// Both children have stayed for half a minute.
+/// Both children have stayed for three seconds.
 fn settled() -> Host {
     let mut host = mixed();
     let trial = Effect::Drain(id(0), Mode::Optional);
     assert_eq!(host.send(Event::Release(Mode::Optional)), [trial]);
     host.send(Event::Drained(id(0), Handoff::Kept));
-    let mut effects = host.pass(30);
+    let mut effects = host.pass(3);
     effects.retain(|effect| *effect != Effect::ReadPeers);
     let reserve = Effect::Store(StoreRequest::Reserve(vec![id(0), id(1)]));
     assert_eq!(effects, [reserve, Effect::Detach]);
@@ -129,7 +129,7 @@ fn owner_forwards_a_request_until_it_is_answered() {
 fn declined_child_tries_again_with_backoff() {
     let mut host = settled();
     let mut attempts = Vec::new();
-    for second in 31..=600 {
+    for second in 4..=1_000 {
         let effects = host.pass(1);
         assert!(!effects.contains(&Effect::Drain(id(1), Mode::Optional)));
         if effects.contains(&Effect::Drain(id(0), Mode::Optional)) {
@@ -137,5 +137,5 @@ fn declined_child_tries_again_with_backoff() {
             host.send(Event::Drained(id(0), Handoff::Kept));
         }
     }
-    assert_eq!(attempts, [60, 120, 240, 480]);
+    assert_eq!(attempts, [5, 15, 35, 70, 135, 265, 525, 825]);
 }

@@ -46,7 +46,7 @@ fn declined_slots_stay_and_view_settles() {
         0
     );
     driver.movable(2);
-    assert_eq!(released(&driver.wait(SECOND.times(2))), [2]);
+    assert_eq!(released(&driver.wait(SECOND.times(5))), [2]);
 }
 
 #[test]
@@ -102,5 +102,5 @@ fn repeated_declines_back_off() {
             offers += 1;
         }
     }
-    assert!((5..10).contains(&offers), "{offers}");
+    assert!((4..6).contains(&offers), "{offers}");
 }
