@@ -183,6 +183,13 @@ fn unsettled(view: ViewTerm<'_>) -> NifResult<usize> {
     Ok(ViewData::from_term(view)?.view().unsettled())
 }
 
+/// `open_nodes(view) :: nodes`
+#[rustler::nif]
+fn open_nodes<'a>(env: Env<'a>, view: ViewTerm<'a>) -> NifResult<Vec<Atom>> {
+    let data = ViewData::from_term(view)?;
+    data.view().open().map(|it| node_atom(env, it)).collect()
+}
+
 /// `followers(view, slot, most) :: nodes`
 #[rustler::nif]
 fn followers<'a>(

@@ -65,6 +65,11 @@ impl<'a> View<'a> {
         self.eligible_participants().map(|(node, _)| node)
     }
 
+    /// The nodes that would claim a free slot, in order: the possible successors of any holder.
+    pub fn open(self) -> impl Iterator<Item = &'a NodeName> {
+        self.eligible().filter(move |node| !self.is_closed(node))
+    }
+
     fn max_per_node(self) -> usize {
         self.task.most.min(self.holders.len())
     }
@@ -294,7 +299,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether a participant takes no new slots.
-    pub fn is_closed(self, node: &NodeName) -> bool {
+    fn is_closed(self, node: &NodeName) -> bool {
         let participant = self.participants.get(node);
         participant.is_some_and(|at| at.cordoned || self.would_drop_states(at))
     }

@@ -428,7 +428,7 @@ impl Spec {
     pub(crate) fn has_candidate(&self, filter: impl Fn(&Atom) -> bool) -> bool {
         let is_reachable = |node: Atom| filter(&node) && self.is_connected(&node);
         self.with_view(&self.nodes().0, &[], |view| {
-            let mut open = view.eligible().filter(|node| !view.is_closed(node));
+            let mut open = view.open();
             open.any(|node| Atom::new(node.as_str()).is_ok_and(is_reachable))
         })
     }

@@ -110,8 +110,7 @@ impl Reconciler {
         &'a self,
         snapshot: &'a Snapshot,
     ) -> impl Iterator<Item = &'a NodeName> {
-        let view = self.settings.view(snapshot);
-        let eligible = view.eligible();
-        eligible.filter(move |node| **node != self.settings.me && !view.is_closed(node))
+        let open = self.settings.view(snapshot).open();
+        open.filter(|node| **node != self.settings.me)
     }
 }
