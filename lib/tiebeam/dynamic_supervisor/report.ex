@@ -139,7 +139,7 @@ defmodule Tiebeam.DynamicSupervisor.Report do
   defp text(:unanswered, children, _cause),
     do: "stopped #{children} with unanswered calls, which fail"
 
-  defp text(:handing_on, children, cause) do
+  defp text(:relocating, children, cause) do
     "failed to run #{children}; trying another node, and accepting no new partitions for a " <>
       "while#{details(cause)}"
   end

@@ -16,14 +16,14 @@
 //! 1. Read each node's published [`Participant`], and the holder of each slot. Count locally held
 //!    slots even if the table does not show them yet.
 //! 2. Call [`View::turn`] once this view has settled, a leader is available to grant claims, and
-//!    the previous turn has completed. Keep [`Turn::moves`] for the next turn.
-//! 3. Gracefully release the slots in [`Turn::release`], and claim those in [`Turn::acquire`]. If a
-//!    claim is refused, read the view again.
-//! 4. Run the next turn when the participants or holders change, or at [`Turn::again`] at the
-//!    latest.
+//!    the previous turn has completed. Keep [`RebalancePlan::moves`] for the next turn.
+//! 3. Gracefully release the slots in [`RebalancePlan::release`], and claim those in
+//!    [`RebalancePlan::acquire`]. If a claim is refused, read the view again.
+//! 4. Run the next turn when the participants or holders change, or at [`RebalancePlan::again`] at
+//!    the latest.
 //!
 //! An admin request (cordon, weight, labels, pin) changes a node's published properties, and
-//! therefore every node's view. A manual rebalance is a turn with `by_hand` set. A draining node
+//! therefore every node's view. A manual rebalance is a turn with `manual` set. A draining node
 //! publishes that state, and releases everything without a turn.
 //!
 //! ```
@@ -74,7 +74,7 @@ pub use policy::{Label, Policy, Rebalance};
 pub use presence::{Presence, Side};
 pub use route::route;
 pub use shared_settings::{SharedSetting, SharedSettings};
-pub use turn::{Moves, Turn, View};
+pub use turn::{Moves, RebalancePlan, View};
 
 use alloc::vec::Vec;
 

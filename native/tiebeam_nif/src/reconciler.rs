@@ -76,7 +76,7 @@ enum EventTerm<'a> {
     Exited(usize),
     FollowerExited,
     AdminRequest(AdminRequestTerm<'a>, u64),
-    HandOn(usize),
+    Relocate(usize),
     Suspend(usize, u64),
     Resume(usize, u64),
     Decline(usize),
@@ -233,7 +233,7 @@ fn step<'a>(env: Env<'a>, slots: &Slots, now: u64, event: EventTerm<'a>) -> NifR
     let mut actions = Vec::new();
     let now = Instant::from_micros(now);
     match event {
-        EventTerm::HandOn(slot) => reconciler.hand_on(now, slot, &mut actions),
+        EventTerm::Relocate(slot) => reconciler.relocate(now, slot, &mut actions),
         EventTerm::Suspend(slot, token) => reconciler.suspend(now, slot, token, &mut actions),
         EventTerm::Resume(slot, token) => reconciler.resume(now, slot, token, &mut actions),
         EventTerm::Decline(slot) => reconciler.decline(now, slot, &mut actions),
@@ -305,7 +305,7 @@ fn event_of(event: EventTerm<'_>) -> NifResult<Event> {
             };
             Event::AdminRequest { request, call }
         }
-        EventTerm::HandOn(_)
+        EventTerm::Relocate(_)
         | EventTerm::Suspend(..)
         | EventTerm::Resume(..)
         | EventTerm::Decline(_)

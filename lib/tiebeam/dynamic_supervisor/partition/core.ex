@@ -49,7 +49,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:release, Native.release_mode()}
 
   @type effect ::
-          (:suspend | :resume | :hand_on | :decline | :movable | :detach | :end_turn | :exit)
+          (:suspend | :resume | :relocate | :decline | :movable | :detach | :end_turn | :exit)
           | :read_peers
           | {:forward, non_neg_integer, id}
           | {:request_turn, children :: pos_integer}
@@ -69,7 +69,7 @@ defmodule Tiebeam.DynamicSupervisor.Partition.Core do
           | {:busy, limit :: pos_integer}
 
   @type notice ::
-          (:recovered | :handing_on | :gave_up | :temporary_ended | :not_deleted)
+          (:recovered | :relocating | :gave_up | :temporary_ended | :not_deleted)
           | (:shutdown_cut_short | :casts_dropped | :crashed_with_state | :state_missing)
           | :state_consumed
           | (:move_postponed | :moved_without_state | :started_without_state | :copy_stopped)

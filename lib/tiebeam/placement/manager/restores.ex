@@ -41,9 +41,9 @@ defmodule Tiebeam.Placement.Manager.Restores do
       when is_map_key(restores.starts, slot) do
     attempts = restores.starts[slot].attempts + 1
     # A state in memory cannot follow.
-    hand_on? = attempts > state.manager.max_restarts and not kept?(state, slot)
+    relocate? = attempts > state.manager.max_restarts and not kept?(state, slot)
     state = put_in(state.partitions.restores.starts[slot].attempts, attempts)
-    {if(hand_on?, do: [{:hand_on, slot}], else: []), state}
+    {if(relocate?, do: [{:relocate, slot}], else: []), state}
   end
 
   def exited(state, _slot), do: {[], state}

@@ -144,8 +144,8 @@ pub enum Verdict {
     /// It has exceeded its limits. Log why, and start it again after this delay.
     BackOff(Duration),
     /// Like `BackOff`, but first store [`History::failed_on`] with the specification and
-    /// [hand the partition on](crate::placement::reconciler::Reconciler::hand_on).
-    HandOn(Duration),
+    /// [hand the partition on](crate::placement::reconciler::Reconciler::relocate).
+    Relocate(Duration),
     /// Leave it to the partition's next owner.
     Keep,
     /// It has finished. Delete it.
@@ -270,7 +270,7 @@ impl History {
         let has_untried_peer = context.peers.iter().any(is_untried);
         if context.keeps_failing {
             return if has_untried_peer && self.should_relocate(exit, overdue, context) {
-                Verdict::HandOn(delay)
+                Verdict::Relocate(delay)
             } else if overdue || (has_run && !has_untried_peer) {
                 Verdict::GiveUp
             } else {
@@ -283,7 +283,7 @@ impl History {
             let spare_siblings = has_run && context.has_siblings && !overdue;
             return match spare_siblings || self.failed_on.len() > MAX_MOVES {
                 true => Verdict::BackOff(delay),
-                false => Verdict::HandOn(delay),
+                false => Verdict::Relocate(delay),
             };
         }
         // All nodes may be waiting for the same database, or for the next release.

@@ -114,8 +114,8 @@ fn child_is_abandoned_after_failing_everywhere() {
     for (exit, seconds) in [(Exit::Crashed, 2), (Exit::StartFailed, 35)] {
         let mut failed_on = Vec::new();
         for (me, peers, expected) in [
-            (&a, [b.clone(), c.clone()], (Verdict::HandOn(SECOND), 2)),
-            (&b, [a.clone(), c.clone()], (Verdict::HandOn(SECOND), 2)),
+            (&a, [b.clone(), c.clone()], (Verdict::Relocate(SECOND), 2)),
+            (&b, [a.clone(), c.clone()], (Verdict::Relocate(SECOND), 2)),
             (&c, [a.clone(), b.clone()], (Verdict::GiveUp, seconds)),
         ] {
             let mut history = History::new(failed_on);
@@ -134,7 +134,7 @@ fn slow_failing_starts_exceed_limit() {
     let verdicts = [0, 10_000, 20_000, 30_000]
         .map(|at| history.decide(Instant::from_millis(at), Exit::StartFailed, &context));
     assert_eq!(verdicts[2], Verdict::Restart(Duration::ZERO));
-    assert_eq!(verdicts[3], Verdict::HandOn(SECOND));
+    assert_eq!(verdicts[3], Verdict::Relocate(SECOND));
 }
 
 #[test]
@@ -143,9 +143,9 @@ fn crashing_child_moves_siblings_after_grace_period() {
     let peers = [peer];
     let mut context = context(&me, &peers);
     context.has_siblings = true;
-    let late = Verdict::HandOn(Duration::from_secs(5));
+    let late = Verdict::Relocate(Duration::from_secs(5));
     assert_eq!(first(Exit::Crashed, &context), Some((late, 35)));
-    let early = Verdict::HandOn(SECOND);
+    let early = Verdict::Relocate(SECOND);
     assert_eq!(first(Exit::StartFailed, &context), Some((early, 2)));
     assert_eq!(first(Exit::MissingCode, &context), Some((early, 0)));
 }

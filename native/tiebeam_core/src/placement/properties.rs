@@ -6,7 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use std::println;
 
-use super::{Moves, Participant, Policy, Rebalance, Task, Turn, View};
+use super::{Moves, Participant, Policy, Rebalance, RebalancePlan, Task, View};
 use crate::identity::NodeName;
 use crate::random::Random;
 use crate::time::{Duration, Instant};
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Runs one turn on a node whose view is `seen`, corrected for its own slots.
-    fn act(&mut self, me: &NodeName, seen: &[Option<NodeName>], manual: bool) -> Turn {
+    fn act(&mut self, me: &NodeName, seen: &[Option<NodeName>], manual: bool) -> RebalancePlan {
         let is_local = |at: &Option<NodeName>| at.as_ref() == Some(me);
         let holders: Vec<Option<NodeName>> = seen
             .iter()

@@ -614,7 +614,7 @@ impl Reconciler {
             return;
         };
         let due = !self.planned || self.replan_at.is_some_and(|replan_at| now >= replan_at);
-        let quiet = self.settled || self.moves.by_hand || self.is_quiet(now);
+        let quiet = self.settled || self.moves.manual || self.is_quiet(now);
         let eager = self
             .eager_claim_at()
             .is_some_and(|eager_at| now >= eager_at);
@@ -640,7 +640,7 @@ impl Reconciler {
         let (me, declined) = (&self.settings.me, &self.declined.slots);
         if !quiet {
             // Releases wait for a view in which nothing moves.
-            let free = view.free_slots_of(me, self.moves.by_hand, self.is_racing);
+            let free = view.free_slots_of(me, self.moves.manual, self.is_racing);
             return self.queue.extend(free);
         }
         let (turn, optional) = view.turn_excluding(me, now, &self.moves, false, declined);

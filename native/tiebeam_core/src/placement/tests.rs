@@ -21,7 +21,7 @@ fn turn(
     holders: &[Option<NodeName>],
     nodes: &BTreeSet<NodeName>,
     me: &NodeName,
-) -> Turn {
+) -> RebalancePlan {
     let with_defaults = |node: &NodeName| (node.clone(), Participant::default());
     let view = View {
         task,

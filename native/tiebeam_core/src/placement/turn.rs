@@ -27,8 +27,7 @@ pub struct View<'a> {
 
 /// A node's plan for one round of rebalancing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[doc(alias = "RebalancePlan")]
-pub struct Turn {
+pub struct RebalancePlan {
     /// The slots to release gracefully.
     pub release: Vec<usize>,
     /// The free slots to claim.
@@ -47,7 +46,7 @@ pub struct Moves {
     /// Released slots that no other node has claimed yet.
     pub under_way: BTreeSet<usize>,
     /// Whether a manual rebalance is unfinished because of the concurrency limit.
-    pub by_hand: bool,
+    pub manual: bool,
 }
 
 /// The target distribution, computed identically on all nodes.
@@ -96,7 +95,7 @@ impl<'a> View<'a> {
     ///   cooldown, and also moves slots to preferred nodes.
     ///
     /// If all nodes follow their plans, they converge quickly with minimal movement.
-    pub fn turn(self, me: &NodeName, now: Instant, moves: &Moves, manual: bool) -> Turn {
+    pub fn turn(self, me: &NodeName, now: Instant, moves: &Moves, manual: bool) -> RebalancePlan {
         self.turn_excluding(me, now, moves, manual, &BTreeSet::new())
             .0
     }
@@ -110,8 +109,8 @@ impl<'a> View<'a> {
         moves: &Moves,
         manual: bool,
         declined: &BTreeSet<usize>,
-    ) -> (Turn, Vec<usize>) {
-        let manual = manual || moves.by_hand;
+    ) -> (RebalancePlan, Vec<usize>) {
+        let manual = manual || moves.manual;
         let rebalance = self.policy.rebalance;
         let mut moves = self.pending_moves(me, moves);
         let owned: Vec<usize> = (0..self.holders.len())
@@ -119,11 +118,11 @@ impl<'a> View<'a> {
             .collect();
         if !self.eligible().any(|node| node == me) {
             moves.under_way.extend(&owned);
-            moves.by_hand = false;
-            let turn = Turn {
+            moves.manual = false;
+            let turn = RebalancePlan {
                 release: owned,
                 moves,
-                ..Turn::default()
+                ..RebalancePlan::default()
             };
             return (turn, Vec::new());
         }
@@ -166,7 +165,7 @@ impl<'a> View<'a> {
         }
         let forced = release.len();
         release.extend(rest.drain(..desired));
-        moves.by_hand = manual && release.len() > budget;
+        moves.manual = manual && release.len() > budget;
         release.truncate(budget);
         if release.len() > forced {
             moves.last = Some(now);
@@ -174,7 +173,7 @@ impl<'a> View<'a> {
         let optional = release.iter().skip(forced).copied().collect();
         release.sort_unstable();
         moves.under_way.extend(&release);
-        let turn = Turn {
+        let turn = RebalancePlan {
             release,
             acquire,
             again,
@@ -183,7 +182,7 @@ impl<'a> View<'a> {
         (turn, optional)
     }
 
-    /// Like [`Turn::acquire`], for a task that has no limit per node, while slots are moving.
+    /// Like [`RebalancePlan::acquire`], while slots are moving, for a task without a limit per node.
     ///
     /// With `looks_ahead`, the slots of nodes that leave are assigned before they are free. Views
     /// that have seen different numbers of those releases then agree on each free slot.

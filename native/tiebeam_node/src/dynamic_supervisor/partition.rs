@@ -303,7 +303,7 @@ impl Driver {
                 self.requests.reply(request, &id, &reply, pid, reason);
             }
             Effect::Notify(id, notice) => self.notify(&id, notice, reason, missing_code),
-            Effect::HandOn => self.reports.push_back(Report::Relocate),
+            Effect::Relocate => self.reports.push_back(Report::Relocate),
             Effect::Decline => self.reports.push_back(Report::Decline),
             Effect::Movable => self.reports.push_back(Report::Movable),
             Effect::Detach => self.reports.push_back(Report::Detach),
@@ -404,7 +404,7 @@ impl Driver {
             Notice::StateMissing => return settings.node().losses().count(Loss::States(1)),
             Notice::StateConsumed => Cause::StateConsumed,
             Notice::CrashedWithState => Cause::CrashedWithState,
-            Notice::HandingOn => Cause::Relocating,
+            Notice::Relocating => Cause::Relocating,
             Notice::GaveUp => Cause::GaveUp {
                 is_deleted: settings.delete_failing,
             },

@@ -596,7 +596,7 @@ impl Manager {
             self.runners.detach(id.slot);
         }
         self.reconcile(own, |reconciler, now, actions| match report {
-            Report::Relocate => reconciler.hand_on(now, id.slot, actions),
+            Report::Relocate => reconciler.relocate(now, id.slot, actions),
             Report::Decline => reconciler.decline(now, id.slot, actions),
             Report::Movable => reconciler.movable(now, id.slot, actions),
             Report::Saving => reconciler.saving(now, id.slot),

@@ -115,7 +115,7 @@ impl World {
             Effect::Detach => "reservations",
             Effect::Decline => "declined moves",
             Effect::Notify(_, Notice::MovePostponed) => "postponed moves",
-            Effect::HandOn => "moves of failing children",
+            Effect::Relocate => "moves of failing children",
             Effect::Notify(_, Notice::GaveUp) => "children given up",
             Effect::Notify(_, Notice::StateDropped(_)) => "states dropped",
             Effect::Notify(_, Notice::TemporaryEnded) => "temporary children ended",

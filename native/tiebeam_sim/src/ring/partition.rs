@@ -224,7 +224,7 @@ impl World {
         self.step(node, reconciler::Event::Exited(slot));
         if hands_on {
             self.reconcile(node, |reconciler, now, actions| {
-                reconciler.hand_on(now, slot, actions)
+                reconciler.relocate(now, slot, actions)
             });
         }
     }

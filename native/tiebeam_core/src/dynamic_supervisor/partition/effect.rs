@@ -57,11 +57,10 @@ pub enum Effect {
     /// Report something about a child to the user.
     Notify(ChildId, Notice),
     /// Relocate the partition: a child keeps failing on this node, and may run on another. The host
-    /// calls [`Reconciler::hand_on`](crate::placement::reconciler::Reconciler::hand_on), which
+    /// calls [`Reconciler::relocate`](crate::placement::reconciler::Reconciler::relocate), which
     /// releases the partition. Unrelated to a [`Handoff`](super::Handoff), which carries one
     /// child's state.
-    #[doc(alias = "Relocate")]
-    HandOn,
+    Relocate,
     /// Tell the slot reconciler that the partition stays, because a move would end a child or drop
     /// a state.
     Decline,
@@ -131,7 +130,7 @@ pub enum Notice {
     /// Stop showing the child as failing: it is healthy, or was deleted or replaced.
     Recovered,
     /// Its partition moves, so that another node can try it.
-    HandingOn,
+    Relocating,
     /// No other node will try it. It is deleted only with
     /// [`Settings::delete_failing`](super::Settings::delete_failing).
     GaveUp,

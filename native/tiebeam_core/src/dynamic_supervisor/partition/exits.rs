@@ -197,9 +197,9 @@ impl Partition {
                 }
             }
             Verdict::BackOff(delay) => self.back_off(id, exit, Health::Failing, delay),
-            Verdict::HandOn(delay) => {
+            Verdict::Relocate(delay) => {
                 self.back_off(id, exit, Health::Relocating, delay);
-                self.effects.push(Effect::HandOn);
+                self.effects.push(Effect::Relocate);
             }
             Verdict::GiveUp if self.keeps_failing(&self.children[id]) => {
                 let delay = self.children[id].history.retry_delay(self.now);
@@ -231,7 +231,7 @@ impl Partition {
         {
             child.health = health;
             match health {
-                Health::Relocating => self.notify(id, Notice::HandingOn),
+                Health::Relocating => self.notify(id, Notice::Relocating),
                 Health::GaveUp => self.notify(id, Notice::GaveUp),
                 Health::Healthy | Health::Failing => {}
             }

@@ -141,7 +141,7 @@ fn crashing_child_retries_without_moving_sibling() {
     }
     let gave_up = Effect::Notify(id(0), Notice::GaveUp);
     assert_eq!(effects.iter().filter(|e| **e == gave_up).count(), 1);
-    assert!(!effects.contains(&Effect::HandOn));
+    assert!(!effects.contains(&Effect::Relocate));
     assert!(
         host.wake()
             .contains(&Effect::Notify(id(0), Notice::Recovered))

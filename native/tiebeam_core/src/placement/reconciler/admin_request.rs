@@ -108,7 +108,7 @@ impl Reconciler {
             }
             AdminRequest::StepDown(_) => Err(Refusal::Passive),
             AdminRequest::Rebalance => {
-                self.moves.by_hand = true;
+                self.moves.manual = true;
                 self.planned = false;
                 self.next_poll = now;
                 Ok(())

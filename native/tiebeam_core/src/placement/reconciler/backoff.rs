@@ -49,7 +49,7 @@ impl Reconciler {
     /// seconds at first, and twice as long each time that this repeats.
     ///
     /// Does nothing if no other node would take the slot.
-    pub fn hand_on(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
+    pub fn relocate(&mut self, now: Instant, slot: usize, actions: &mut Vec<Action>) {
         if self.stopped || !self.slots.contains_key(&slot) || !self.has_successor() {
             return;
         }

@@ -36,7 +36,7 @@ pub struct Settings {
     /// participant [gives up](super::Action::GiveUp).
     pub restarts: (u32, Duration),
     /// Whether a participant that gives up stays, because it has no supervisor. It then
-    /// [hands on](super::Reconciler::hand_on) the failing slot, or else keeps restarting it.
+    /// [relocates](super::Reconciler::relocate) the failing slot, or else keeps restarting it.
     pub outlasts_failures: bool,
     /// Whether the participant exits once drained. A supervisor would only restart it.
     pub ends_drained: bool,

@@ -484,7 +484,7 @@ impl Reconciler {
             }
             actions.push(Action::GiveUp);
             if self.has_successor() {
-                return self.hand_on(now, slot, actions);
+                return self.relocate(now, slot, actions);
             }
         }
         if self.is_supervising

@@ -779,7 +779,7 @@ fn with_peer(peer: Participant) -> Driver {
 
 fn relocate(driver: &mut Driver) -> Vec<Action> {
     let mut actions = Vec::new();
-    driver.reconciler.hand_on(driver.now, 0, &mut actions);
+    driver.reconciler.relocate(driver.now, 0, &mut actions);
     driver.handle(Event::Published(true));
     actions
 }

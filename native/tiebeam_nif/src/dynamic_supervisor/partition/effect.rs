@@ -21,7 +21,7 @@ mirror! {
         Kill(id),
         Reply(number, id, reply),
         Notify(id, notice),
-        Suspend, Resume, HandOn, Decline, Movable, Detach, Exit,
+        Suspend, Resume, Relocate, Decline, Movable, Detach, Exit,
         RequestTurn(children),
         EndTurn,
         Stalled(total),
@@ -44,7 +44,7 @@ mirror! {
         Failing(failures),
         Unreadable(failures),
         StateDropped(cause),
-        Recovered, HandingOn, GaveUp, TemporaryEnded, NotDeleted, CrashedWithState, StateMissing,
+        Recovered, Relocating, GaveUp, TemporaryEnded, NotDeleted, CrashedWithState, StateMissing,
         StateConsumed, ShutdownCutShort, MovePostponed, MovedWithoutState, StartedWithoutState,
         CopyStopped, CastsDropped,
     }

@@ -73,7 +73,7 @@ impl Lifecycle {
     }
 
     /// Starts the handler with the state in memory, or else with the stored one. Returns whether the
-    /// store has a state that must be voided before the first request.
+    /// store has a state that must be invalidated before the first request.
     pub(super) async fn start(&self, memory: Option<Arc<Term>>) -> Result<bool, StartError> {
         if let Some(state) = memory {
             let started = self.own(Some(Term::clone(&state)), false).await;

@@ -1,8 +1,8 @@
 //! Keeps the state of a partition in the Raft group while it moves, in the format of
 //! `Tiebeam.Ring.Store`. Requests are fenced by the claim, and retried until the store answers.
 //!
-//! Part 0 is written first, and deleting it voids the state. The other parts are then *leftovers*,
-//! which are deleted in the background, or else by the next load or save.
+//! Part 0 is written first, and deleting it invalidates the state. The other parts are then
+//! *leftovers*, which are deleted in the background, or else by the next load or save.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -178,7 +178,8 @@ impl Store {
         u32::try_from(count.value.as_integer()?).ok()
     }
 
-    /// Stores a state. If the future is dropped, [`void`](Self::void) must precede any request.
+    /// Stores a state. If the future is dropped, [`invalidate`](Self::invalidate) must precede any
+    /// request.
     pub(super) async fn save(&self, state: &[u8]) {
         for row in self.rows(Consistency::Linearizable).await {
             self.delete(&row.key).await;
@@ -214,8 +215,8 @@ impl Store {
         is_marked
     }
 
-    /// Voids the state, and does not wait for the leftovers to be deleted.
-    pub(super) async fn void(&self) {
+    /// Invalidates the state, and does not wait for the leftovers to be deleted.
+    pub(super) async fn invalidate(&self) {
         let revision = self.delete(&self.key(self.partition, 0)).await;
         self.delete_leftovers(self.rows(Consistency::AtLeast(revision)).await);
     }

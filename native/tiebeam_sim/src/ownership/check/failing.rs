@@ -32,7 +32,7 @@ impl Failing {
                 self.reported.insert(id[0]);
             }
             Effect::Notify(id, Notice::Recovered) => drop(self.listed.remove(&(id[0], runner))),
-            Effect::Notify(id, Notice::HandingOn) => self.moves.push(id[0]),
+            Effect::Notify(id, Notice::Relocating) => self.moves.push(id[0]),
             Effect::Start { id, .. } => *self.starts.entry((id[0], runner)).or_default() += 1,
             _ => {}
         }

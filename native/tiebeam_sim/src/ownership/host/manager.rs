@@ -207,7 +207,7 @@ impl Manager {
             self.detached.extend(self.runners.remove(&slot));
         }
         self.drive(world, |reconciler, now, actions| match effect {
-            Effect::HandOn => reconciler.hand_on(now, slot, actions),
+            Effect::Relocate => reconciler.relocate(now, slot, actions),
             Effect::Decline => reconciler.decline(now, slot, actions),
             Effect::Movable => reconciler.movable(now, slot, actions),
             _ => reconciler.step(now, Event::Exited(slot), actions),

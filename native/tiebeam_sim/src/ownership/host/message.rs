@@ -64,7 +64,7 @@ pub(crate) enum Message {
     Admin(u64, AdminRequest),
     /// A worker is ready.
     Started(Pid),
-    /// A partition's `HandOn`, `Decline`, `Movable` or `Detach`.
+    /// A partition's `Relocate`, `Decline`, `Movable` or `Detach`.
     Slot(Pid, partition::Effect),
 
     // To a runner or a worker.

@@ -318,7 +318,7 @@ impl Runner {
             Effect::ReadPeers => world.send(self.pid, Message::ReadPeers),
             Effect::Stalled(total) => world.record_stall(self.pid.node, total),
             Effect::Notify(..) | Effect::EndTurn => {}
-            Effect::HandOn | Effect::Decline | Effect::Movable | Effect::Detach => {
+            Effect::Relocate | Effect::Decline | Effect::Movable | Effect::Detach => {
                 self.is_detached |= effect == Effect::Detach;
                 world.send(self.manager, Message::Slot(self.pid, effect));
             }
