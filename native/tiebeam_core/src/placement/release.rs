@@ -206,15 +206,6 @@ impl Release {
         first.filter(|at| *at < Instant::from_micros(u64::MAX))
     }
 
-    /// The current mode.
-    pub fn mode(&self, now: Instant) -> Mode {
-        match self.progress {
-            Some(progress) => Mode::Stop(progress.plan(now)),
-            None if self.is_optional => Mode::Optional,
-            None => Mode::Drain,
-        }
-    }
-
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         use Phase::{Finishing, Holding, HoldingAgain, Serving, Storing, Taking};

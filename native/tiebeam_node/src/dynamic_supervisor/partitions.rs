@@ -22,6 +22,8 @@ use super::{Factory, RETRY_DELAY, SCOPE};
 use crate::cluster::raft::Overflow;
 use crate::cluster::registry::Registry;
 use crate::node::Node;
+use crate::node::process::ReplyTo;
+use crate::placement::ring::serve_discard;
 use crate::placement::runner::{Slot, Work};
 use crate::placement::spec::Spec;
 use crate::term::name::Name;
@@ -159,6 +161,10 @@ impl Work for Partitions {
 
     fn background(&self) -> BoxFuture<'_, Infallible> {
         Box::pin(self.watch_imports())
+    }
+
+    fn serve(&self, spec: &Spec, request: &Term, from: ReplyTo) -> Option<ReplyTo> {
+        serve_discard(spec, request, from)
     }
 
     fn is_excluded(&self) -> bool {

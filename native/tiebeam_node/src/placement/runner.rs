@@ -18,6 +18,7 @@ use super::queue;
 use super::settings::AdminRequestTerm;
 use super::spec::Spec;
 use crate::node::Node;
+use crate::node::process::ReplyTo;
 use crate::util::log::warn;
 use crate::util::panic::caught;
 
@@ -72,6 +73,12 @@ pub(crate) trait Work: Send + Sync + 'static {
     /// block.
     fn closed(&self, slot: u32) {
         let _ = slot;
+    }
+
+    /// Takes a call that is for the work as a whole. Returns the caller of any other.
+    fn serve(&self, spec: &Spec, request: &Term, from: ReplyTo) -> Option<ReplyTo> {
+        let _ = (spec, request);
+        Some(from)
     }
 
     /// Parses a call as an admin request, or returns an immediate reply as `Err`. Returns `None` if

@@ -429,7 +429,7 @@ pub fn default_epmd_port() -> u16 {
     std::env::var("ERL_EPMD_PORT")
         .ok()
         .and_then(|port| Setting::trim(&port).parse().ok())
-        .unwrap_or(4369)
+        .unwrap_or(tiebeam_wire::epmd::DEFAULT_PORT)
 }
 
 #[cfg(test)]

@@ -43,14 +43,7 @@ pub enum Mutation {
 
 #[cfg(feature = "mutants")]
 impl Mutation {
-    /// The mutations that only harm rings.
-    pub const OF_RINGS: [Self; 3] = [
-        Self::StatesGoAnywhere,
-        Self::KillsSlowRelease,
-        Self::ReleasesAllAtOnce,
-    ];
-
-    /// All other mutations.
+    /// All mutations, except the three that only harm rings.
     pub const ALL: [Self; 11] = [
         Self::RunsUnclaimed,
         Self::ReleasesBeforeExit,

@@ -8,7 +8,6 @@ use crate::node::process::{Process, ReplyTo, Signal};
 use crate::placement::eventual;
 use crate::placement::queue::Cast;
 use crate::placement::request::{self, SlotRequest, not_owner, tagged_error};
-use crate::placement::ring::serve_discard;
 
 impl Manager {
     /// Handles the mailbox's current contents, so that a release does not overtake earlier casts.
@@ -73,7 +72,7 @@ impl Manager {
                         return None;
                     }
                     None => {
-                        let from = serve_discard(&self.spec, &request, from)?;
+                        let from = self.work.serve(&self.spec, &request, from)?;
                         ("ring_call", request, Some(from))
                     }
                 }

@@ -148,7 +148,7 @@ impl Ring {
 /// Serves `{discard, Id}` in the background. Returns the caller of any other request.
 pub(crate) fn serve_discard(spec: &Spec, request: &Term, from: ReplyTo) -> Option<ReplyTo> {
     let id = match request.as_tuple() {
-        Some([tag, id]) if tag.is_atom("discard") && spec.kind.has_partitions() => id.clone(),
+        Some([tag, id]) if tag.is_atom("discard") => id.clone(),
         _ => return Some(from),
     };
     let ring = Ring::new(spec.clone());
