@@ -4,7 +4,16 @@ defmodule Integration.UpgradeTest do
 
   import Support.Eventually
 
-  alias Support.{Net, OsProcess, ReleasedBuild, RustMember, RustPeer}
+  alias Support.{
+    Beam,
+    BeamMember,
+    Net,
+    OsProcess,
+    Publishing,
+    ReleasedBuild,
+    RustMember,
+    RustPeer
+  }
 
   @moduletag :upgrade
   @moduletag :tmp_dir
@@ -38,6 +47,25 @@ defmodule Integration.UpgradeTest do
         fn -> match?({:ok, _}, RustMember.call(node, {:kv, :put, key, key})) end,
         @deadline
       )
+
+  test "a node that is rolled back and forward misses no publish" do
+    beam = BeamMember.start(Net.name("b"))
+    on_beam = &Beam.on(beam, Publishing, &1, &2)
+    options = [join: [beam.node], args: ["--fixture"]]
+    rust = RustMember.start(Net.name("r"), options)
+    name = Net.name("r")
+    sizes = [1, 2, 200_000, 3]
+    new = RustPeer.program()
+
+    for {program, copies} <- [{new, 1}, {ReleasedBuild.path("tiebeam"), 5}, {new, 1}] do
+      node = RustMember.start(name, [program: program] ++ options)
+      pids = on_beam.(:join, [name, 5])
+      eventually(fn -> on_beam.(:copies, [name, pids]) == copies end)
+      assert on_beam.(:alternate, [pids, sizes]) == [sizes]
+      assert on_beam.(:publish_from, [rust.node, pids, sizes]) == [sizes]
+      stop(node)
+    end
+  end
 
   for {kind, disks?} <- [{"with disks", true}, {"without disks", false}] do
     @disks disks?

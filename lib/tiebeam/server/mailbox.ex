@@ -72,6 +72,10 @@ defmodule Tiebeam.Server.Mailbox do
         {:nodedown, _node, _info} = message ->
           message
 
+        # It applies to one connection, so no later connection's events may overtake it.
+        {:fans_out, _node} = message ->
+          message
+
         {:gone, _node, _creation} = message ->
           message
 

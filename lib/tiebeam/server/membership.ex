@@ -4,13 +4,13 @@ defmodule Tiebeam.Server.Membership do
   # and publishes membership changes. Runs in the server process.
 
   alias Tiebeam.{Event, Member, Options, Table}
-  alias Tiebeam.Net.{Connection, PortProbe}
+  alias Tiebeam.Net.{Connection, Fanout, PortProbe}
   alias Tiebeam.Server.{Connections, HeldEvents, KernelProbes, Reporter, SendQueue, Subscribers}
 
   # `process` is the server's registered name on all nodes. Each field after `reporter` is the
   # state of the module with that name.
   @enforce_keys [:cluster, :process, :reporter, :port_probe, :connections, :subscribers]
-  defstruct @enforce_keys ++ [:held_events, kernel_probes: %{}, send_queue: %{}]
+  defstruct @enforce_keys ++ [:held_events, :fanout, kernel_probes: %{}, send_queue: %{}]
 
   @spec new(Options.t(), struct) :: struct
   def new(options, reporter) do
@@ -26,7 +26,8 @@ defmodule Tiebeam.Server.Membership do
       port_probe: port_probe,
       connections: Connections.new(options, reporter),
       subscribers: Subscribers.new(options),
-      held_events: HeldEvents.new(options.name)
+      held_events: HeldEvents.new(options.name),
+      fanout: Fanout.store(%{}, options.name)
     }
   end
 
@@ -110,7 +111,10 @@ defmodule Tiebeam.Server.Membership do
 
   @doc "Converts a message to core events. Returns no events if it is not for the core."
   def event({:"$tiebeam", node, bytes}, state) when is_atom(node) and is_binary(bytes),
-    do: {[{:received, node, bytes}], state}
+    do: {[{:received, node, bytes}], probe_fanout(state, node)}
+
+  def event({:fans_out, node}, state) when is_map_key(state.fanout, node),
+    do: {[], %{state | fanout: Fanout.store(%{state.fanout | node => true}, state.cluster)}}
 
   def event({:nodeup, node, info}, state),
     do:
@@ -119,7 +123,8 @@ defmodule Tiebeam.Server.Membership do
   def event({:nodedown, node, _info}, state) do
     probes = KernelProbes.forget(state.kernel_probes, node)
     queues = SendQueue.forget(state.send_queue, node)
-    {[disconnected: node], %{state | kernel_probes: probes, send_queue: queues}}
+    fanout = Fanout.store(Map.delete(state.fanout, node), state.cluster)
+    {[disconnected: node], %{state | kernel_probes: probes, send_queue: queues, fanout: fanout}}
   end
 
   def event({:gone, _node, _creation} = result, state), do: {[result], state}
@@ -139,6 +144,15 @@ defmodule Tiebeam.Server.Membership do
   end
 
   def event(_message, state), do: {[], state}
+
+  defp probe_fanout(state, node) when is_map_key(state.fanout, node), do: state
+
+  defp probe_fanout(state, node) do
+    case deliver(state, Fanout.address(node), :probe, 0) do
+      :noconnect -> state
+      state -> put_in(state.fanout[node], false)
+    end
+  end
 
   # ---- effects
 

@@ -131,6 +131,10 @@ pub(crate) fn host_member(node: &Node, cluster: &ClusterHandle) -> Result<(), Sp
     export(node, "run_counters", move |_, args| {
         counters::run_counters(counters_cluster.clone(), args)
     });
+    let publish_cluster = cluster.clone();
+    export(node, "publish", move |_, args| {
+        member::publish(publish_cluster.clone(), args)
+    });
     let readiness_cluster = cluster.clone();
     export(node, "is_ready", move |_, []| {
         member::is_ready(readiness_cluster.clone())

@@ -182,7 +182,11 @@ impl Driver {
     fn message(&mut self, message: &Term, peer: &Atom, process: &Process) -> Option<Event> {
         match message.as_tuple()? {
             [Term::Reference(reference), _] => self.observations.on_reply(reference, process),
-            _ => peer_message(message, peer),
+            _ => {
+                let event = peer_message(message, peer)?;
+                self.node.router().announce_fanout(process.pid(), peer);
+                Some(event)
+            }
         }
     }
 

@@ -18,7 +18,7 @@ mod write_stream;
 use std::future::poll_fn;
 use std::mem::take;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -74,6 +74,10 @@ pub(crate) struct Connection {
     /// message.
     pub(crate) is_hidden_side: bool,
     pub(crate) flags: Flags,
+    /// Whether the peer has announced that it delivers one message to many processes.
+    pub(crate) fans_out: AtomicBool,
+    /// Whether this node has announced the same.
+    pub(crate) is_fanout_announced: AtomicBool,
     send_buffer: usize,
     send_queue: usize,
     outbox: Mutex<Outbox>,
@@ -160,6 +164,8 @@ impl Connection {
             visible,
             is_hidden_side,
             flags,
+            fans_out: AtomicBool::new(false),
+            is_fanout_announced: AtomicBool::new(false),
             send_buffer: config.send_buffer,
             send_queue: config.send_queue,
             outbox: Mutex::new(Outbox::new(flags)),

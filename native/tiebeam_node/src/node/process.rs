@@ -254,7 +254,7 @@ impl Process {
             _ => 0,
         };
         self.last_peer = match &mut item {
-            Item::Message { peer, .. } => peer.take(),
+            Item::Message { peer, .. } | Item::Shared { peer, .. } => peer.take(),
             _ => None,
         };
         let signal = signal(&self.node, &self.entry, item)?;
@@ -560,8 +560,10 @@ impl fmt::Debug for ReceiveError {
 }
 
 fn into_cast(item: Item) -> Option<Term> {
-    let Item::Message { mut message, .. } = item else {
-        return None;
+    let mut message = match item {
+        Item::Message { message, .. } => message,
+        Item::Shared { message, .. } => Arc::unwrap_or_clone(message),
+        _ => return None,
     };
     message.decode_deferred();
     match message.as_tuple()? {
@@ -592,6 +594,9 @@ fn signal(node: &Node, entry: &Arc<Entry>, item: Item) -> Option<Signal> {
                 message.decode_deferred();
             }
             signal
+        }
+        Item::Shared { message, .. } => {
+            message_signal(node, entry, Arc::unwrap_or_clone(message), false, None)
         }
         Item::Tick { message, .. } => message_signal(node, entry, message, false, None),
         Item::Exit { from, reason } => Signal::Exit { from, reason },

@@ -5,6 +5,7 @@
 //! and `DOWN` signals of a terminated process. These go through a work queue, so a chain of linked
 //! processes of any length exits without recursion.
 
+mod fanout;
 mod nodedown;
 mod peers;
 mod receiving;
@@ -34,6 +35,7 @@ use crate::setup::Limits;
 use crate::util::log::{debug, warn};
 use crate::util::sync::{Mutex, RwLock};
 
+pub(crate) use fanout::envelope;
 use peers::{PEERS_MAX, Peer, PendingSignals};
 pub(crate) use receiving::reference_of;
 pub(crate) use sending::NotSent;

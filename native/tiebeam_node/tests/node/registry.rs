@@ -1,5 +1,6 @@
 //! Names and groups on real Rust nodes, with static addresses instead of epmd.
 
+mod publishing;
 mod reopening;
 mod replacing;
 mod standby;

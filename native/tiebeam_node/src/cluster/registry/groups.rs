@@ -18,6 +18,7 @@ use crate::cluster::registry::{Registration, RegistryError, Shared, meta_bytes, 
 use crate::node::Node;
 use crate::node::error::{CallError, SendError};
 use crate::node::process::encoded;
+use crate::node::router::envelope;
 use crate::term::message::FromTerm;
 use crate::term::name::Name;
 use crate::util::paused_clock::pace;
@@ -221,6 +222,9 @@ impl Groups {
     /// Delivery is not acknowledged; use [`Groups::call`] for that. [`Groups::publish_value`] takes
     /// a serde value.
     ///
+    /// Each member receives the message in order with those of [`Node::send`]. Up to 2,048 members
+    /// on another Rust node share one copy on the connection. A BEAM node gets one for each member.
+    ///
     /// # Errors
     /// [`SendError::Partial`] if only some members were sent the message, usually because the
     /// connection to the others is [busy](SendError::Busy). After any other error, none was. For
@@ -232,11 +236,21 @@ impl Groups {
     ) -> Result<usize, SendError> {
         let message = message.into();
         let (mut sent, mut skipped, mut cause) = (0, Vec::new(), None);
-        for member in self.members(group) {
-            match self.shared.node.send(&member.pid, message.clone()) {
-                Ok(()) => sent += 1,
+        let node = &self.shared.node;
+        let mut members = Vec::from_iter(self.members(group).into_iter().map(|member| member.pid));
+        members.sort_unstable_by(|one, other| one.node.cmp(&other.node));
+        let batches = members
+            .chunk_by(|one, other| one.node == other.node)
+            .flat_map(|pids| match pids {
+                [first, _, ..] => pids.chunks(node.router().fanout_limit(&first.node, &message)),
+                _ => pids.chunks(1),
+            });
+        for pids in batches {
+            let (to, message) = envelope(pids, message.clone());
+            match node.send(to, message) {
+                Ok(()) => sent += pids.len(),
                 Err(error) => {
-                    skipped.push(member.pid);
+                    skipped.extend_from_slice(pids);
                     cause.get_or_insert(error);
                 }
             }

@@ -30,6 +30,13 @@ pub(crate) enum Item {
         /// Holds up a drain, if the message is a call to a server.
         permit: Option<Arc<Permit>>,
     },
+    /// A remote message, other than a call, that is in many mailboxes. Each receiver copies it,
+    /// because copying it for all would stall the connection's reader, and multiply its memory.
+    Shared {
+        message: Arc<Term>,
+        peer: Option<Atom>,
+        bytes: usize,
+    },
     /// A message from a placed process's own timer.
     Tick { message: Term, timer: u64 },
     /// An exit signal for a process that traps exits.
@@ -48,7 +55,7 @@ pub(crate) enum Item {
 impl Item {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Message { bytes, .. } => *bytes,
+            Self::Message { bytes, .. } | Self::Shared { bytes, .. } => *bytes,
             _ => 0,
         }
     }
@@ -151,7 +158,7 @@ impl Mailbox {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let exceeds_bytes = exceeds(before, bytes, self.bytes_limit);
         let bounded = match item {
-            Item::Message { .. } => true,
+            Item::Message { .. } | Item::Shared { .. } => true,
             Item::Killed => false,
             _ => !self.is_guarded(),
         };
