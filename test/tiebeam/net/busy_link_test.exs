@@ -137,7 +137,7 @@ defmodule Tiebeam.Net.BusyLinkTest do
     assert {:ok, replies} = yield_call(fn -> Pool.call(pool, get, route: :all, timeout: 500) end)
     assert {worker, {:ok, Enum.to_list(1..9)}} in replies
 
-    # A request counts as sent once any worker has it, so that callers do not retry it.
+    # Once any worker has a request, its error is not `:busy`, which callers would retry.
     [frozen] = Pool.workers(pool) -- [worker]
     large = {:cast, {List, :delete, [String.duplicate("x", 1024 * 1024)]}}
 
@@ -148,7 +148,8 @@ defmodule Tiebeam.Net.BusyLinkTest do
     assert {:ok, {:error, {:busy, _bytes}} = busy} = yield_call(fill_up)
     none = {:cast, {List, :delete, [:none]}}
     assert yield_call(fn -> Forwarder.cast(frozen, none) end) == {:ok, busy}
-    assert yield_call(fn -> Pool.cast(pool, none, route: :all) end) == {:ok, :ok}
+    partial = {:error, {:partial, [frozen]}}
+    assert yield_call(fn -> Pool.cast(pool, none, route: :all) end) == {:ok, partial}
 
     # The casts arrive in order when the node resumes.
     stop_supervised!({Pause, os_pid})
