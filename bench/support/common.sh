@@ -5,8 +5,8 @@ programs=$target/bench/release
 scratch=
 
 # The environment variables that the benchmarks read. An empty one counts as unset.
-settings="BEFORE CALLERS COUNT ETCD GROUP HORDE MILLISECONDS PARTS PROCESS_HUB PROGRAM RA ROUNDS
-    SIZES SUBJECTS SYN"
+settings="BEFORE CALLERS COUNT ETCD GROUP HORDE MILLISECONDS NODES PARTS PROCESS_HUB PROGRAM RA
+    ROUNDS SIZES SUBJECTS SYN"
 for setting in $settings; do
     [ -n "$(printenv "$setting")" ] || unset "$setting"
 done

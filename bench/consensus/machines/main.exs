@@ -1,9 +1,10 @@
-# `bin/bench machines`: the CPU time of a state machine's command on three nodes with disks, from 64
+# `bin/bench machines`: the CPU time of a state machine's command on three nodes with disks, from
 # callers on the leader. A command changes one account of a bank. Prints a Markdown table. Needs
 # Linux.
 #
 #     SIZES     the sizes of the state, in kilobytes (10,1000,8000)
 #     COUNT     the number of commands per round (64000)
+#     CALLERS   the number of callers (64)
 #     ROUNDS    the number of rounds (4). They are added up, because few have a large snapshot
 #     SUBJECTS  elixir,rust,ra
 #     RA        colon-separated ebin directories of ra and its dependencies, to include ra
@@ -13,7 +14,6 @@ Code.require_file("../../support/peer.exs", __DIR__)
 {on_nodes, _binding} = Code.eval_file("on_nodes.exs", __DIR__)
 
 defmodule Bench.Machines do
-  @callers 64
   @account_bytes 26
   @adapters %{"elixir" => Bench.Machines.Tiebeam, "ra" => Bench.Machines.Ra}
 
@@ -42,7 +42,7 @@ defmodule Bench.Machines do
   defp cell(cost, ra), do: "#{round(cost)} (#{:erlang.float_to_binary(cost / ra, decimals: 2)})"
 
   defp compare(subjects, accounts) do
-    each = max(div(integer("COUNT", 64_000), @callers), 1)
+    each = max(div(integer("COUNT", 64_000), callers()), 1)
     rounds = integer("ROUNDS", 4)
 
     for subject <- subjects do
@@ -58,13 +58,13 @@ defmodule Bench.Machines do
 
     times
     |> Enum.group_by(&elem(&1, 0), &elem(&1, 1))
-    |> Map.new(fn {name, times} -> {name, Enum.sum(times) / (rounds * each * @callers)} end)
+    |> Map.new(fn {name, times} -> {name, Enum.sum(times) / (rounds * each * callers())} end)
   end
 
   defp measure(subject, accounts, each) do
     leader = await_leader(subject, accounts, 3_000)
     before = cpu_time(subject)
-    :ok = call(subject, leader, {:deposit, accounts, @callers, each})
+    :ok = call(subject, leader, {:deposit, accounts, callers(), each})
     for node <- subject.nodes, do: :ok = call(subject, node, {:catch_up, accounts})
     Process.sleep(@settle_time)
     cpu_time(subject) - before
@@ -130,6 +130,7 @@ defmodule Bench.Machines do
   end
 
   defp directory(node), do: Path.join(System.fetch_env!("BENCH_DIR"), "#{node}")
+  defp callers, do: integer("CALLERS", 64)
   defp ra_paths, do: Enum.map(list("RA", "", ":"), &to_charlist/1)
   defp integer(name, default), do: name |> System.get_env("#{default}") |> String.to_integer()
 

@@ -6,7 +6,7 @@
 -export([main/0]).
 -import(figures, [setting/2, chosen/2, log/2, print/2, load/0, times/1]).
 
--define(CLIENTS, 64).
+-define(CLIENTS, setting("CALLERS", 64)).
 %% Microseconds per /proc/stat tick.
 -define(TICK, 10000).
 

@@ -1,10 +1,12 @@
 # `bin/bench children`: 16 callers start processes on three BEAM nodes. Each run uses fresh nodes,
-# and fails unless each child runs once, and each node has a share of them. After a kill, Horde may
-# run some children twice, which is only reported.
+# and fails unless each child runs once, and each node has a share of them. After a kill, Horde and
+# the eventual supervisor may run some children twice, which is only reported.
 #
 #     PARTS        start,failover,move,names,steps
 #     COUNT        the number of children (10000); a fifth as many start under names
 #     CALLERS      the number of callers (16)
+#     NODES        the number of nodes (3), of which three are voters
+#     SUBJECTS     strong,eventual: the kinds of supervisor for start and failover
 #     ROUNDS       the number of runs per system (3)
 #     HORDE        colon-separated ebin directories of Horde and its dependencies, to include Horde
 #     PROCESS_HUB  the same for ProcessHub, whose starts are then included
@@ -14,18 +16,24 @@ Code.require_file("../../support/peer.exs", __DIR__)
 {on_nodes, _binding} = Code.eval_file("on_nodes.exs", __DIR__)
 
 defmodule Bench.Children do
-  alias Bench.Children.{Callers, Counter, Global, Horde, ProcessHub, Steps}
+  alias Bench.Children.{Callers, Counter, Eventual, Global, Horde, ProcessHub, Steps}
 
   @tiebeam Bench.Children.Tiebeam
 
   # In milliseconds.
   @poll_interval 20
   @timeout 300_000
+  # For the replication of the last starts.
+  @settle_time 500
 
   def run(on_nodes) do
     count = integer("COUNT", 10_000)
     builds = [{"Tiebeam", @tiebeam, []} | optional("before", @tiebeam, "BEFORE")]
-    supervisors = builds ++ optional("Horde", Horde, "HORDE")
+    kinds = %{"strong" => builds, "eventual" => [{"Tiebeam, eventual", Eventual, []}]}
+    chosen = String.split(System.get_env("SUBJECTS", "strong,eventual"), ",")
+
+    supervisors =
+      Enum.flat_map(chosen, &Map.fetch!(kinds, &1)) ++ optional("Horde", Horde, "HORDE")
 
     for part <- String.split(System.get_env("PARTS", "start,failover,move,names,steps"), ",") do
       case part do
@@ -92,11 +100,17 @@ defmodule Bench.Children do
     time
   end
 
-  defp failover(system, [first, second, last] = nodes, count) do
+  # A small recovery takes only a few polls, so the children record its end themselves.
+  defp failover(system, nodes, count) do
     start(system, nodes, count)
+    {last, survivors} = List.pop_at(nodes, -1)
     os_pid = :erpc.call(last, :os, :getpid, [])
     kill = fn -> {_output, 0} = System.cmd("kill", ["-KILL", "#{os_pid}"]) end
-    take_over(system, [first, second], count, 0, kill)
+    Process.sleep(@settle_time)
+    began = System.os_time(:microsecond)
+    take_over(system, survivors, count, 0, kill)
+    first_starts = for {_id, times} <- start_times(survivors), do: Enum.min(times)
+    Enum.max(first_starts) - began
   end
 
   defp move(system, [first | _] = nodes, count) do
@@ -105,9 +119,10 @@ defmodule Bench.Children do
     stop_last(system, nodes, count, 1)
   end
 
-  defp stop_last(system, [first, second, last], count, value) do
+  defp stop_last(system, nodes, count, value) do
+    {last, others} = List.pop_at(nodes, -1)
     stop = fn -> :ok = :erpc.call(last, system, :stop, []) end
-    take_over(system, [first, second], count, value, stop)
+    take_over(system, others, count, value, stop)
   end
 
   # Times `fault`, until the remaining nodes have started all children.
@@ -119,7 +134,8 @@ defmodule Bench.Children do
 
   # ---- counts
 
-  defp move_entries(system, [first, _second, last] = nodes, count) do
+  defp move_entries(system, [first | _] = nodes, count) do
+    last = List.last(nodes)
     start(system, nodes, count)
     index = fn -> :erpc.call(first, system, :log_index, []) end
 
@@ -156,9 +172,13 @@ defmodule Bench.Children do
 
   defp starts(nodes), do: Enum.sum(for node <- nodes, do: :erpc.call(node, Counter, :starts, []))
 
-  defp all_started?(nodes, count) do
-    ids = &:erpc.call(&1, Counter, :started_ids, [])
-    starts(nodes) >= count and nodes |> Enum.flat_map(ids) |> Enum.uniq() |> length() == count
+  defp all_started?(nodes, count),
+    do: starts(nodes) >= count and map_size(start_times(nodes)) == count
+
+  defp start_times(nodes) do
+    nodes
+    |> Enum.flat_map(&:erpc.call(&1, Counter, :start_times, []))
+    |> Enum.group_by(&elem(&1, 0), &elem(&1, 1))
   end
 
   defp check_children!(system, nodes, count, value) do
@@ -171,12 +191,20 @@ defmodule Bench.Children do
       do: fail.("children are missing, or have lost their state")
 
     case length(all) - count do
-      0 -> :ok
-      extra when system == Horde -> IO.puts("  Horde runs #{extra} duplicates")
-      _extra -> fail.("children run twice")
+      0 ->
+        :ok
+
+      extra when system in [Eventual, Horde] ->
+        IO.puts("  #{inspect(system)}: #{extra} duplicates")
+
+      _extra ->
+        fail.("children run twice")
     end
 
-    if Enum.any?(states, &(length(&1) < 0.75 * count / length(nodes))),
+    # The shares of few children vary more.
+    least = if count < 1_000, do: 0.5, else: 0.75
+
+    if Enum.any?(states, &(length(&1) < least * count / length(nodes))),
       do: fail.("the children are not spread evenly")
   end
 
@@ -187,7 +215,7 @@ defmodule Bench.Children do
 
   # ---- runs
 
-  defp compare(title, subjects, on_nodes, part) do
+  defp compare(title, [{base, _system, _paths} | _] = subjects, on_nodes, part) do
     IO.puts(title)
 
     # A run may be affected by the previous one, so the order alternates.
@@ -200,11 +228,11 @@ defmodule Bench.Children do
 
     # The host's speed drifts, so each ratio is taken within one round.
     for {label, _system, _paths} <- subjects do
-      ratio = median(Enum.zip_with(times[label], times["Tiebeam"], &(&1 / &2)))
+      ratio = median(Enum.zip_with(times[label], times[base], &(&1 / &2)))
 
       IO.puts(
         "  #{label}: #{div(median(times[label]), 1000)} ms, #{Float.round(ratio, 2)} of " <>
-          "Tiebeam's time (runs: #{Enum.map_join(times[label], ", ", &div(&1, 1000))})"
+          "the first one's time (runs: #{Enum.map_join(times[label], ", ", &div(&1, 1000))})"
       )
     end
   end
@@ -212,7 +240,7 @@ defmodule Bench.Children do
   defp median(values), do: values |> Enum.sort() |> Enum.at(div(length(values), 2))
 
   defp with_nodes({_label, system, paths}, on_nodes, part) do
-    peers = for n <- 1..3, do: Bench.Peer.start("children#{n}")
+    peers = for n <- 1..integer("NODES", 3), do: Bench.Peer.start("children#{n}")
     nodes = for {_peer, node} <- peers, do: node
 
     for node <- nodes do

@@ -15,7 +15,7 @@
     end
 
     def starts, do: :ets.info(__MODULE__, :size)
-    def started_ids, do: :ets.select(__MODULE__, [{{:"$1"}, [], [:"$1"]}])
+    def start_times, do: :ets.tab2list(__MODULE__)
 
     # Returns the ids and counts of this node's counters.
     def states do
@@ -26,7 +26,9 @@
 
     @impl GenServer
     def init({id, _count} = state) do
-      if :ets.whereis(__MODULE__) != :undefined, do: :ets.insert(__MODULE__, {id})
+      if :ets.whereis(__MODULE__) != :undefined,
+        do: :ets.insert(__MODULE__, {id, System.os_time(:microsecond)})
+
       {:ok, state}
     end
 
@@ -40,11 +42,13 @@
     @cluster Bench.Cluster
     @supervisor {@cluster, "bench"}
 
-    def start(nodes) do
+    def start(nodes), do: start([voters: Enum.take(nodes, 3), data_dir: :memory], [])
+
+    def start(cluster_options, supervisor_options) do
       {:ok, _} = Application.ensure_all_started(:tiebeam)
-      cluster = Tiebeam.child_spec(name: @cluster, voters: nodes, data_dir: :memory)
+      cluster = Tiebeam.child_spec([name: @cluster] ++ cluster_options)
       {:ok, _} = :supervisor.start_child(:kernel_safe_sup, cluster)
-      {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child_spec())
+      {:ok, _} = :supervisor.start_child(:kernel_safe_sup, child_spec(supervisor_options))
       :ok
     end
 
@@ -52,7 +56,8 @@
 
     def stop, do: :supervisor.terminate_child(:kernel_safe_sup, child_spec().id)
 
-    defp child_spec, do: Tiebeam.DynamicSupervisor.child_spec(cluster: @cluster, name: "bench")
+    defp child_spec(options \\ []),
+      do: Tiebeam.DynamicSupervisor.child_spec([cluster: @cluster, name: "bench"] ++ options)
 
     def ready?(nodes),
       do:
@@ -76,6 +81,15 @@
     def name(id), do: {:via, Tiebeam.Registry, {@cluster, :strong, id}}
 
     def log_index, do: with({:ok, index} <- Tiebeam.KV.put(@cluster, "index", nil), do: index)
+  end,
+  defmodule Bench.Children.Eventual do
+    @common Bench.Children.Tiebeam
+
+    def start(_nodes), do: @common.start([], consistency: :eventual)
+
+    defdelegate ready?(nodes), to: @common
+    defdelegate start_child(child), to: @common
+    defdelegate replicated, to: @common
   end,
   defmodule Bench.Children.Horde do
     @compile {:no_warn_undefined, [Horde.Cluster, Horde.DynamicSupervisor]}
