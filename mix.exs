@@ -77,7 +77,7 @@ defmodule Tiebeam.MixProject do
   defp docs do
     groups = [
       Introduction: pages(~w(why getting_started concepts)),
-      Features: pages(~w(services registry raft distributing_work changing_children discovery)),
+      Features: pages(~w(registry discovery services distributing_work changing_children)),
       Guides:
         pages(
           ~w(rust_application porting messages testing existing_cluster phoenix phoenix_pubsub) ++
@@ -85,9 +85,10 @@ defmodule Tiebeam.MixProject do
         ),
       Production:
         pages(
-          ~w(deploying kubernetes mixed_cluster witness bootstrap operations recovery) ++
-            ~w(networking storage monitoring troubleshooting upgrading)
+          ~w(without_voters deploying kubernetes operations networking monitoring) ++
+            ~w(troubleshooting upgrading)
         ),
+      "Only with Raft": pages(~w(raft mixed_cluster witness bootstrap storage recovery)),
       Reference: pages(~w(configuration command_line limits benchmarks))
     ]
 
@@ -111,8 +112,6 @@ defmodule Tiebeam.MixProject do
           Tiebeam,
           Tiebeam.DynamicSupervisor,
           Tiebeam.Group,
-          Tiebeam.KV,
-          Tiebeam.Lock,
           Tiebeam.Plug.Health,
           Tiebeam.Registry,
           Tiebeam.RustService,
@@ -124,7 +123,13 @@ defmodule Tiebeam.MixProject do
         Cluster: [Tiebeam.Error, Tiebeam.Event, Tiebeam.Member],
         "Node discovery": [Cluster.Strategy.Tiebeam, ~r/^Tiebeam\.Discovery/],
         "Service discovery": [Tiebeam.Service, Tiebeam.Services],
-        Raft: [Tiebeam.Leader, Tiebeam.StateMachine, ~r/^Tiebeam\.Witness/],
+        "Only with Raft": [
+          Tiebeam.KV,
+          Tiebeam.Leader,
+          Tiebeam.Lock,
+          Tiebeam.StateMachine,
+          ~r/^Tiebeam\.Witness/
+        ],
         "Distributing work": [Tiebeam.Command, Tiebeam.Placement, Tiebeam.Pool, Tiebeam.Ring],
         "Message delivery": [Tiebeam.BroadwayProducer, Tiebeam.Inbox, Tiebeam.Outbox],
         Monitoring: [Tiebeam.Metrics, Tiebeam.Plug, Tiebeam.Status, Tiebeam.Telemetry],

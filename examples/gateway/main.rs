@@ -1,19 +1,18 @@
 //! A gateway that holds the TCP connections of devices, each in a process under the device's name.
 //!
 //! A device sends the line `CUSTOMER DEVICE`, and then one line in reply to each command.
+//! docs/without_voters.md explains the program.
 
 use std::collections::VecDeque;
 use std::env;
 use std::error::Error;
-use std::net::Ipv4Addr;
 
 use tiebeam_node::Node;
 use tiebeam_node::actor::{Answer, CallbackError, Flow, GenServer, Process, ReplyTo, Signal};
-use tiebeam_node::application::shutdown_signal;
-use tiebeam_node::membership::{ClusterConfig, ClusterHandle};
+use tiebeam_node::application::{Application, shutdown_signal};
+use tiebeam_node::membership::ClusterHandle;
 use tiebeam_node::registry::{OnConflict, RegisterOptions};
-use tiebeam_node::setup::{Config, Cookie};
-use tiebeam_node::term::Term;
+use tiebeam_node::term::{Pid, Term};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream};
@@ -69,6 +68,25 @@ impl GenServer for Connection {
     }
 }
 
+async fn register(
+    cluster: &ClusterHandle,
+    pid: &Pid,
+    customer: &str,
+    device: &str,
+) -> Result<(), CallbackError> {
+    let groups = cluster.groups().scope("devices");
+    groups.join(customer, pid).await?;
+
+    // The newest connection takes the name. The previous one exits, which closes its socket.
+    let options = RegisterOptions::new()
+        .replace()
+        .on_conflict(OnConflict::Exit)
+        .meta(customer)?;
+    let names = cluster.registry().scope("devices");
+    names.register_with(device, pid, options).await?;
+    Ok(())
+}
+
 async fn serve(node: Node, cluster: ClusterHandle, socket: TcpStream) -> Result<(), CallbackError> {
     let (reader, socket) = socket.into_split();
     // A real gateway would authenticate the device, and limit the length of its lines.
@@ -81,19 +99,7 @@ async fn serve(node: Node, cluster: ClusterHandle, socket: TcpStream) -> Result<
         .start_anonymous_server(Connection { socket, callers })
         .await?;
     let serving = async {
-        cluster
-            .groups()
-            .scope("devices")
-            .join(customer, &pid)
-            .await?;
-        // The newest connection takes the name. The previous one exits, which closes its socket.
-        let options = RegisterOptions::new()
-            .replace()
-            .on_conflict(OnConflict::Exit);
-        let names = cluster.registry().scope("devices");
-        names
-            .register_with(device, &pid, options.meta(customer)?)
-            .await?;
+        register(&cluster, &pid, customer, device).await?;
         while let Some(line) = lines.next_line().await? {
             node.cast(&pid, &Some(line))?;
         }
@@ -110,13 +116,13 @@ async fn serve(node: Node, cluster: ClusterHandle, socket: TcpStream) -> Result<
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init();
-    let name = env::var("NODE_NAME").map_err(|_| "set NODE_NAME, such as a@127.0.0.1")?;
     let mut stop = shutdown_signal()?;
-    let config = Config::new(name, Cookie::new("example"));
-    let node = Node::start(config.listen(Ipv4Addr::LOCALHOST.into())).await?;
-    let cluster = node.cluster(ClusterConfig::lan()).await?;
+    // Listen first, because `/serving` passes as soon as the node has joined.
+    let address = env::var("DEVICE_ADDRESS").unwrap_or_else(|_| "127.0.0.1:0".into());
+    let listener = TcpListener::bind(address).await?;
+    let app = Application::from_env().await?;
+    let (node, cluster) = (app.node().clone(), app.cluster()?.clone());
 
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let port = listener.local_addr()?.port();
     node.export("gateway", "port", 0, move |_| async move { Ok(port) });
 
@@ -135,6 +141,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     // New devices go elsewhere. The shutdown waits for the commands in flight.
     drop(listener);
-    cluster.shutdown().await;
+    app.shutdown().await;
     Ok(())
 }

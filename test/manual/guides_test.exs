@@ -314,9 +314,9 @@ defmodule GuidesTest do
         do: assert(guide =~ ~r/"\[#{label}\]: crate::guide::#{page}\b/, "#{path}: [#{label}]")
   end
 
-  test "every documented module is in a group, and the first group has ten" do
+  test "every documented module is in a group, and the first group has eight" do
     [{_title, essentials} | _] = groups = Mix.Project.config()[:docs][:groups_for_modules]
-    assert length(essentials) == 10
+    assert length(essentials) == 8
     patterns = Enum.concat(Keyword.values(groups))
     {:ok, modules} = :application.get_key(:tiebeam, :modules)
 

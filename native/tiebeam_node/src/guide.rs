@@ -3,9 +3,10 @@
 //! | group | pages |
 //! |---|---|
 //! | Introduction | [`why`], [`getting_started`], [`concepts`] |
-//! | Features | [`services`], [`registry`], [`raft`], [`distributing_work`], [`changing_children`], [`discovery`] |
+//! | Features | [`registry`], [`discovery`], [`services`], [`distributing_work`], [`changing_children`] |
 //! | Guides | [`rust_application`], [`porting`], [`messages`], [`testing`], [`existing_cluster`], [`phoenix`], [`phoenix_pubsub`], [`gen_stage`], [`recipes`], [`migrating`] |
-//! | Production | [`deploying`], [`kubernetes`], [`mixed_cluster`], [`witness`], [`bootstrap`], [`operations`], [`recovery`], [`networking`], [`storage`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
+//! | Production | [`without_voters`], [`deploying`], [`kubernetes`], [`operations`], [`networking`], [`monitoring`], [`troubleshooting`], [`upgrading`] |
+//! | Only with Raft | [`raft`], [`mixed_cluster`], [`witness`], [`bootstrap`], [`storage`], [`recovery`] |
 //! | Reference | [`configuration`], [`command_line`], [`limits`], [`benchmarks`] |
 
 // The pages link to each other by file name, which works in a repository and in ExDoc. The first
@@ -31,6 +32,7 @@ macro_rules! guide {
         #[doc = "[gen_stage]: crate::guide::gen_stage"]
         #[doc = "[recipes]: crate::guide::recipes"]
         #[doc = "[migrating]: crate::guide::migrating"]
+        #[doc = "[without_voters]: crate::guide::without_voters"]
         #[doc = "[deploying]: crate::guide::deploying"]
         #[doc = "[kubernetes]: crate::guide::kubernetes"]
         #[doc = "[mixed_cluster]: crate::guide::mixed_cluster"]
@@ -120,6 +122,7 @@ guide!(phoenix_pubsub, "guide/phoenix_pubsub.md");
 guide!(gen_stage, "guide/gen_stage.md");
 guide!(recipes, "guide/recipes.md");
 guide!(migrating, "guide/migrating.md");
+guide!(without_voters, "guide/without_voters.md");
 guide!(deploying, "guide/deploying.md");
 guide!(kubernetes, "guide/kubernetes.md");
 guide!(mixed_cluster, "guide/mixed_cluster.md");
