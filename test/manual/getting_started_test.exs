@@ -8,8 +8,12 @@ defmodule GettingStartedTest do
   @moduletag :full
 
   test "a game keeps its score through a stop, and a singleton survives a crash" do
-    [section] = Regex.run(~r/^## Fail over .*?(?=^## )/ms, File.read!("docs/getting_started.md"))
-    project = project(section)
+    page = File.read!("docs/getting_started.md")
+
+    [_, before, section] =
+      Regex.run(~r/^## Add the dependency(.*)^(## Fail over .*?)^## /ms, page)
+
+    project = project(before <> section)
 
     # A private epmd keeps the guide's node names free.
     port = Net.free_port()
@@ -17,8 +21,8 @@ defmodule GettingStartedTest do
     libs = {"ERL_LIBS", Path.dirname(Mix.Project.app_path())}
     env = Map.new(UserShell.clean_env() ++ [libs, {"ERL_EPMD_PORT", "#{port}"}])
 
-    unnamed = "mix run -e IO.inspect(MyApp.Scheduler.where())"
-    assert UserShell.run!(unnamed, project, env: [libs]) =~ "{:ok, :nonode@nohost}"
+    unnamed = ~s[mix run -e IO.inspect(Tiebeam.Singleton.owner({MyApp.Cluster,"catalog"}))]
+    assert UserShell.run!(unnamed, project, env: [libs]) =~ "{:nonode@nohost, nil}"
 
     shells =
       for [_, block] <- Regex.scan(~r/^```iex\n(.*?)^```/ms, section),
@@ -40,7 +44,7 @@ defmodule GettingStartedTest do
       end
 
     running = for {node, shell} <- shells, OsProcess.alive?(shell.process), do: node
-    assert running == ["a@127.0.0.1", "c@127.0.0.1"]
+    assert running == ["app@127.0.0.1"]
   end
 
   defp check(shell, "System." <> _ = code, []) do
@@ -55,7 +59,7 @@ defmodule GettingStartedTest do
   end
 
   defp check(shell, code, [result]),
-    do: assert(String.contains?(eval(shell, code), String.split(result, " # or ")))
+    do: assert(eval(shell, code) =~ result)
 
   # The status aligns its columns to the longest label.
   defp words(output), do: output |> String.split("\n") |> Enum.map(&String.split/1)
@@ -85,8 +89,9 @@ defmodule GettingStartedTest do
     %{input: input, process: start_supervised!({OsProcess, {"sh", args, options}})}
   end
 
-  # Uses the package that is already compiled, instead of a dependency.
-  defp project(section) do
+  # Uses the package that is already compiled, instead of a dependency. A later block replaces an
+  # earlier one for the same file.
+  defp project(page) do
     dir = Scratch.dir()
     UserShell.run!("mix new my_app --sup", dir)
     project = Path.join(dir, "my_app")
@@ -100,7 +105,10 @@ defmodule GettingStartedTest do
 
     File.write!(manifest, settings)
 
-    for [_, file, code] <- Regex.scan(~r/^```elixir\n# (\S+)\n(.*?)^```/ms, section) do
+    blocks = Regex.scan(~r/^```elixir\n# (\S+)\n(.*?)^```/ms, page)
+
+    for {file, code} <- Map.new(blocks, fn [_, file, code] -> {file, code} end),
+        file != "mix.exs" do
       path = Path.join(project, file)
       File.mkdir_p!(Path.dirname(path))
 

@@ -125,13 +125,6 @@ defmodule InstallationTest do
       if File.exists?(path), do: add_entries(path, text), else: File.write!(path, text)
     end
 
-    for {"lib/my_app/application.ex" = path, text} <- files() do
-      [options] = Regex.run(~r/^opts = .*/m, text)
-      path = Path.join(project, path)
-      File.write!(path, String.replace(File.read!(path), ~r/opts = .*/, options))
-      assert File.read!(path) =~ ":rest_for_one"
-    end
-
     for {"mix.exs", dependencies} <- files() do
       option = String.slice(inspect(source), 1..-2//1)
 
@@ -263,7 +256,7 @@ defmodule InstallationTest do
     end
   end
 
-  # The section on the Rust node replaces the children of the one on failover.
+  # `getting_started_test.exs` continues with the section on failover.
   defp guide do
     [before, rest] = String.split(File.read!(@guide), ~r/^## Fail over .*?(?=^## )/ms)
     before <> rest
