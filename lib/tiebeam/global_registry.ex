@@ -38,7 +38,7 @@ defmodule Tiebeam.GlobalRegistry do
   | sizes | A key has at most 1,024 bytes and no anonymous functions. A value has at most 4,096 bytes; the values of one process under one duplicate key count together. Larger ones raise `ArgumentError`. |
   | listeners | They are notified of entries on all nodes. They also get `:unregister` when an entry is lost in a conflict or hidden with its node, and `:register` when it returns. |
   | metadata | `put_meta/3` and `delete_meta/2` reach all nodes, and the last write wins. Any valid key is a metadata key, and the size limits of entries apply. |
-  | blocking | With unique keys, `keys/2` and `count/1` wait for the cluster server while it indexes new local keys. Other reads never block, apart from a short, bounded wait for busy local processes: see [Listings](Tiebeam.Registry.html#module-listings). |
+  | blocking | With unique keys, `keys/2` and `count/1` wait for the cluster server while it indexes new local keys. A `:via` name [can wait](Tiebeam.Registry.html#module-consistency) for its holder's node. Other reads never block, apart from a short, bounded wait for busy local processes: see [Listings](Tiebeam.Registry.html#module-listings). |
   | order | Duplicate entries are listed in the order in which this node saw them, which is the registration order for its own processes. |
   | locks | `lock/3` excludes callers on all connected nodes, but not across a netsplit. |
 

@@ -56,7 +56,8 @@ pub struct Settings {
     pub http_remote_status: bool,
     /// [Capabilities](crate::Capabilities) to announce.
     pub capabilities: Vec<String>,
-    /// Maximum wait for running calls at shutdown. Defaults to ten seconds. Zero skips the drain.
+    /// Maximum wait at shutdown for running calls to servers and exported functions: see
+    /// [`Node::drain`](crate::Node::drain). Defaults to ten seconds. Zero skips the drain.
     /// On a member of a cluster, the wait also ends in time for the rest of its grace period.
     pub drain_timeout: Duration,
     /// Whether the application counts as starting until it passes `false` to

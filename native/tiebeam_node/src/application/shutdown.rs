@@ -12,9 +12,10 @@ use crate::util::time::{core_duration, std_duration};
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ClusterHandle {
-    /// Shuts the node down gracefully: [drains](Node::drain) its calls for up to ten seconds,
-    /// waits for the casts of its [worker pools](crate::WorkerPool), [leaves](Self::leave) this
-    /// cluster, and [stops](Node::stop) the node. All steps share one
+    /// Shuts the node down gracefully: [drains](Node::drain) the calls to its servers and exported
+    /// functions for up to ten seconds, waits for the casts of its
+    /// [worker pools](crate::WorkerPool), [leaves](Self::leave) this cluster, and
+    /// [stops](Node::stop) the node. All steps share one
     /// [`shutdown_grace_period`](crate::ClusterConfig::shutdown_grace_period()).
     ///
     /// # Cancel safety

@@ -49,6 +49,9 @@ impl Node {
     /// [`CallError::NoProcess`](crate::CallError::NoProcess) in Rust. Both are safe to retry on
     /// another node, and calls to pools do so.
     ///
+    /// Calls that a [`Process`](crate::Process) or a [`ThreadProcess`](crate::ThreadProcess)
+    /// receives in its own loop are neither refused nor awaited.
+    ///
     /// A server call without a monitor, such as a forwarded one, is served, and the drain waits for
     /// it. If such calls are still running a second after the earlier calls have finished, further
     /// ones are refused too. One that cannot exit gets the reply `{:error, {:draining, text}}`.
