@@ -19,6 +19,14 @@ defmodule Tiebeam.AliasesTest do
       :ok
     end
 
+    test "is named by the error of a singleton without voters, whose caller need not trap exits" do
+      {pid, monitor} =
+        spawn_monitor(fn -> exit(Singleton.start_link(cluster: @cluster, name: "s")) end)
+
+      assert_receive {:DOWN, ^monitor, :process, ^pid, {:error, {:no_group, text}}}
+      assert text =~ ~r/consistency: :eventual.*:voters or :expect/
+    end
+
     for module <- [Singleton, DynamicSupervisor] do
       test "lets #{inspect(module)} run without voters" do
         options = [cluster: @cluster, name: "s", settle: 0, consistency: :eventual]

@@ -362,7 +362,8 @@ impl From<SpawnError> for LeadershipError {
 }
 
 const NO_GROUP: &str = "this node was started without voters; set ClusterConfig::expect or \
-    ClusterConfig::voters, or TIEBEAM_EXPECT or TIEBEAM_VOTERS, even if it does not vote";
+    ClusterConfig::voters, or TIEBEAM_EXPECT or TIEBEAM_VOTERS, even if it does not vote. A \
+    singleton with Singleton::eventual (consistency: :eventual in Elixir) needs no voters";
 
 /// As if derived, but `NoGroup` names its setting, because `main` prints a returned error this way.
 impl fmt::Debug for LeadershipError {

@@ -420,5 +420,11 @@ async fn placement_requires_voters() {
         matches!(refused, Err(LeadershipError::NoGroup)),
         "{refused:?}"
     );
+    // `main` prints a returned error with `Debug`.
+    let error = refused.unwrap_err();
+    for text in [error.to_string(), format!("{error:?}")] {
+        assert!(text.contains("Singleton::eventual"), "{text}");
+        assert!(text.contains("consistency: :eventual"), "{text}");
+    }
     node.stop().await;
 }
