@@ -105,7 +105,7 @@ defmodule Tiebeam.MixProject do
       # The README links to the internals, which are plain files. The changelog names removed items.
       skip_undefined_reference_warnings_on: ["README.md", "CHANGELOG.md"],
       # In the guides, these are Rust types.
-      skip_code_autolink_to: ~w(Atom Duration Node Stream String),
+      skip_code_autolink_to: ~w(Atom Duration Node Process Stream String),
       groups_for_extras: groups,
       groups_for_modules: [
         Essentials: [

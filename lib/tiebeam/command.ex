@@ -10,8 +10,7 @@ defmodule Tiebeam.Command do
           run: ["litestream", "replicate", "-config", "/etc/litestream.yml"], token: &1}}
 
   It can run under a `Tiebeam.Singleton`, a `Tiebeam.Pool` or any supervisor. The program's output
-  goes to `Logger`, and the child exits when the program does.
-  [Recipes](recipes.md#external-programs) says when a program needs fencing. The repository's
+  goes to `Logger`, and the child exits when the program does. The repository's
   `examples/recipes/programs` has complete examples: a floating IP address, a database and a
   systemd unit.
 
@@ -33,6 +32,18 @@ defmodule Tiebeam.Command do
 
   Commands start with the default signal handling, as in a terminal. That needs GNU `env` 8.31 or
   `perl`. Otherwise, as on a plain Alpine, a warning says that they ignore PIPE, INT and QUIT.
+
+  ## Fencing
+
+  Under a singleton, a program cannot be suspended, so it is killed even if the quorum is lost
+  only briefly. The program stops before another node starts it, except in these cases, which need
+  [fencing](raft.md#sessions-and-fencing-tokens):
+
+  - **The VM is killed.** A wrapper shell kills the program and runs `stop:`, but no node waits
+    for the shell.
+  - **The claim is lost.** The program is killed in time, but `stop:` may still be releasing an
+    address or a unit when another node starts, a quarter of `session_ttl:` later.
+  - **The VM is frozen.** The program runs until the VM resumes.
 
   ## Options
 

@@ -37,12 +37,31 @@ defmodule Tiebeam.Discovery do
     all others (`prevent_overlapping_partitions`). Cluster members are never disconnected: their
     hello messages would reconnect them.
 
+  ## Options of libcluster
+
+  libcluster's `node_basename:` and `application_name:` become `basename:`. For Kubernetes,
+  `kubernetes_selector:`, `kubernetes_ip_lookup_mode:` and `mode:` become `selector:`, `resource:`
+  and `names:`. `polling_interval:` and the gossip options keep their names.
+
+  ## Names and addresses
+
+  For `:basename`, the default is this node's own basename, apart from a release ID at its end:
+  `my-app-01HZX3AB` finds `my-app-01J0B7CD`, `my_app_v2` and `my-app`, but not `my-app-jobs`.
+
+  Dual-stack networks list each host twice. A BEAM node uses the address family of its
+  distribution. A Rust node dials both, but waits only for the family in its own name.
+
+  `Tiebeam.join/3` tries each node once, and returns how many it reached.
+  `:net_kernel.node_info(node, :address)` then gives the address and port of a connection. Publish
+  other ports with `Tiebeam.set_metadata/2`.
+
   ## How it works
 
   Each strategy has a supervised process and a separate polling process. Each discovered node that
   is not connected is dialled in a task. Unreachable nodes are retried with a backoff of 1 to 30
-  seconds. Failures are retried, and logged once per reason. None of this blocks the failure
-  detector. A strategy tracks at most 4,096 node names and creates at most 65,536 new atoms.
+  seconds. Failures are retried, and logged once per reason. A malformed gossip packet, or one
+  with another secret, is ignored. None of this blocks the failure detector. A strategy tracks at
+  most 4,096 node names and creates at most 65,536 new atoms.
 
   `Tiebeam.Telemetry` lists the events for connections and failed lookups.
 

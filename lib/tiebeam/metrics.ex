@@ -10,6 +10,30 @@ defmodule Tiebeam.Metrics do
   `Tiebeam.Plug.Health` serves the text, or you can serve it yourself with `content_type/0`.
   Metric names do not include the cluster, so if a node runs several, serve each at its own path.
 
+  ## Metrics
+
+  [Monitoring](monitoring.md#metrics) lists the metrics to alert on. These are the others. Names
+  that end in `_total` are counters, and the others gauges. A Rust node outside a cluster has only
+  the first four.
+
+  | metric | meaning |
+  |---|---|
+  | `tiebeam_uptime_seconds` | time since the node started |
+  | `tiebeam_connected_nodes` | connected visible nodes |
+  | `tiebeam_processes` | processes on this node |
+  | `tiebeam_service_handles` | open handles; only on the node of a Rust service |
+  | `tiebeam_members` | members by `status`: `alive`, `suspect`, `dead` or `left` |
+  | `tiebeam_witness_lease_seconds` | how long work can continue without the witness |
+  | `tiebeam_witness_can_take_over` | 1 if this node could take over from the other voter |
+  | `tiebeam_term` | the latest known Raft term |
+  | `tiebeam_names` | names in all scopes but `:global`, without Tiebeam's own |
+  | `tiebeam_groups` | process groups in the default scope, including Tiebeam's own |
+  | `tiebeam_stalls_total` | stalls of this node |
+  | `tiebeam_messages_sent_total`, `tiebeam_sent_bytes_total`, `tiebeam_messages_received_total`, `tiebeam_received_bytes_total` | membership traffic |
+  | `tiebeam_probes_total`, `tiebeam_probes_failed_total` | probes, and those without an ack |
+  | `tiebeam_suspicions_total` | suspicions that this node raised |
+  | `tiebeam_deaths_total`, `tiebeam_evictions_total` | members declared dead, and those disconnected for it |
+
   ## Names and groups
 
   `tiebeam_names`, `tiebeam names` and the status page cover the same names, including strong names

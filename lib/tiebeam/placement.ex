@@ -50,6 +50,8 @@ defmodule Tiebeam.Placement do
   supervisor stops it, or when its node restarts. A cordoned node loses its slots in a crash,
   and then claims only those that no other node takes.
 
+  A drain times out while some work stays busy, or no other node of a ring has a handoff.
+
   A Rust ring or pool that waits to restart is listed as draining. It still accepts these requests,
   except `move/3`, and applies them when it restarts. An operator's drain moves work, whereas
   Rust's `Node::drain` does not: singletons, rings and supervised children serve until the node
@@ -77,6 +79,25 @@ defmodule Tiebeam.Placement do
       :ok
       iex> Tiebeam.Placement.cordon(MyApp.Cluster, :nobody@nowhere)
       {:error, :not_started}
+
+  ## Work that keeps failing
+
+  | failure | result |
+  |---|---|
+  | an Elixir partition keeps failing to start | it moves to another node, or is retried, and `/health` fails |
+  | a pool, or a Rust ring, exceeds its restart limit on a node | other nodes take over. In Elixir, your supervisor restarts the pool. In Rust, the pool or ring rejoins with backoff, and `/health` fails until then |
+
+  ## Limits
+
+  These apply besides the [main limits](limits.md#rings-supervisors-and-outboxes):
+
+  | quantity | limit | notes |
+  |---|---|---|
+  | partitions pinned to one node | 256 | |
+  | labels per node | 16 | |
+  | label | 64 bytes | |
+  | deletions remembered with `consistency: :eventual` | 100,000 | per supervisor, plus up to 1,000,000 children that an absent node had. Those are kept for seven days, by the nodes whose supervisor ran when it went away |
+  | reason shown for failing work | 500 bytes | truncated |
 
   ## Hot upgrades
 

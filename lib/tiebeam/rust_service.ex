@@ -34,7 +34,9 @@ defmodule Tiebeam.RustService do
   These can be given to `use`, in the application environment
   (`config :my_app, MyApp.Billing, ...`) and to `start_link/1`. Later ones take precedence. An
   application's list of children cannot set `:env`, or override `:init_arg`, because a [call
-  without the application](services.md#calls-without-the-application) would not see that.
+  without the application](services.md#calls-without-the-application) would not see that. If the
+  service calls `context.init_arg()`, set that option in `use` or in the environment, if only to
+  `nil`.
 
   - `:init_arg` - any term, which Rust decodes with `Context::init_arg`, or a function that
     returns one at each start. Supervisor reports and start errors do not print it.
@@ -83,7 +85,10 @@ defmodule Tiebeam.RustService do
   Calls that run at the same time can still finish in any order; a `fn` with `threads: 1` runs
   strictly one after another.
 
-  Beyond [2 MiB](limits.md#rust-services) of queued arguments per method, calls wait in the VM, so
+  Iterators and streams run as tasks, and must be `Send`. Each enumeration calls the method.
+  Without `#[service(read_ahead)]`, `Enum.take/2` loses no item of a cursor or a queue.
+
+  Beyond [2 MiB](#module-limits) of queued arguments per method, calls wait in the VM, so
   a burst does not fill the service's memory. Large arguments and replies travel in parts, and
   calls of other methods overtake them. A queued call may report an invalid argument only when its
   turn comes.
@@ -96,6 +101,10 @@ defmodule Tiebeam.RustService do
   |---|---|---|
   | nesting of a typed argument | 128 levels | the call raises `ArgumentError` |
   | nesting of a typed reply | 1,024 levels | each list, map and tuple counts. The call fails with `{:bad_reply, text}` |
+  | iterators of a method that block at a time | 64 | or `:threads`, if that is higher. Further iterators wait |
+  | items of a stream called by RPC | 1,000,000 | at most 64 MiB. The call fails with `{bad_reply, Text}` |
+  | requests that a local method has received but not started | 2 MiB | plus one request. Further requests wait in the VM, and count towards `:max_calls` |
+  | unconsumed batches per stream | 32 | a batch ends after 64 KiB. The producer waits |
   | requests that a local instance has not read | 1 GiB | further calls fail with `:overloaded` |
   | queued log entries | 4 MiB each for errors, other events and output | further entries are dropped and counted |
   | output that is not yet queued | 8 MiB, and then 20,000 lines or 4 MiB | the oldest is dropped and counted, so the last lines explain an exit |
@@ -134,13 +143,16 @@ defmodule Tiebeam.RustService do
   The first restart is immediate. The delay then doubles from 50 ms to 1 s, or to 4 s while starts
   fail, and resets after 5 s of uptime.
 
+  A supervised service ignores SIGTERM, which systemd sends to a whole unit, so later children can
+  call it while they shut down. To replace the process, call `restart/1`.
+
   The OS process is killed 5 s after `:drain_timeout`. Abandoned calls delay a stop by at most a
   tenth of that timeout. Abandoned calls and open streams delay a restart by one second.
 
   An instance that a call has started stops when the compilation ends, when the service's
-  configuration changes, or when a supervisor starts the service. `runtime.exs` thus still applies.
-  During the application's boot, only the earlier steps of the boot itself, such as `runtime.exs`,
-  start such an instance.
+  configuration changes, or when a supervisor starts the service. `runtime.exs` thus still
+  applies. Its handles are lost. During the application's boot, only the earlier steps of the boot
+  itself, such as `runtime.exs`, start such an instance.
 
   Any other call that comes before the supervisor has started the service fails with `:unavailable`,
   as a peer's `:erpc` call may during a rollout.

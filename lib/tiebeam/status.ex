@@ -3,10 +3,17 @@ defmodule Tiebeam.Status do
   This node's view of the cluster, for an operator. It is read from local tables, so it is
   available without a quorum. `Tiebeam.Plug` serves it as a web page.
 
+  `LOG` is a node's last log index, which the leader knows. Without a quorum, the status asks each
+  peer for its index.
+
   ## Failing work
 
-  [Monitoring](monitoring.md#failing-work) says when work is failing. These exits do not count as
-  crashes, because the work has finished:
+  A child, singleton, pool worker or ring partition is failing after three crashes or failed
+  starts on a node without a run of 5 s (a singleton: up to 10 s), or once it exceeds its restart
+  limit. Every member's status lists it with its last exit reason, and also each state machine
+  that is down. `/serving` and `/ready` are not affected.
+
+  These exits do not count as crashes, because the work has finished:
 
   - `:normal` and `:shutdown`. But a singleton or pool worker of `type: :supervisor` that exits with
     `:shutdown` has failed, because that is how it gives up.
@@ -18,6 +25,21 @@ defmodule Tiebeam.Status do
   also ends with a successful start after failed starts, or 15 s after the work was due to restart
   on that node. If the node crashes, the report stays until the next owner reports the work, or for
   15 s after the failover.
+
+  ## Work without an owner
+
+  Every member reports a partition or singleton that has had no owner for 10 s, and a pool that
+  has had no worker: in `tiebeam_unowned_work`, in the status, and with the warning
+  `has no owner`. After a node's crash, the status lists it immediately.
+
+  Work counts while a node takes part in it, even a drained node, and while its last node is down.
+  Work that you have stopped on all nodes does not count, except for a supervisor whose children
+  are stored in the Raft group: terminate them before you remove it. `/health` is not affected.
+
+  ## Members and links
+
+  A listed member that is dead is a warning, and so is a link that is down for 10 s, over which no
+  names arrive. Neither fails a check.
 
   ## Missing voters
 

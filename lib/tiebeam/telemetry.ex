@@ -153,6 +153,9 @@ defmodule Tiebeam.Telemetry do
   Local table reads, such as `Tiebeam.KV.get/3` with `consistency: :local`, emit no events. State
   machines use keys that start with `tiebeam/`.
 
+  On a Rust node, each call to a pool, ring, singleton or supervised child has the `tracing` span
+  `call` at the debug level, with the fields `pattern`, `name`, `node` and `error`.
+
   ## Ownership spans
 
   These spans last as long as this node owns the work, which may be days.
@@ -166,6 +169,29 @@ defmodule Tiebeam.Telemetry do
     another node may be about to take over.
   - `:exception` means that the process exited on its own, for any reason. `:kind` is `:exit`,
     `:reason` is the exit reason, and `:stacktrace` is empty.
+
+  ## Log events
+
+  The [log messages](monitoring.md#log) of both languages have one of these as `event` in their
+  metadata, and `node`, `term`, `singleton`, `ring`, `supervisor` and `pool` where these apply.
+
+  | topic | `info` | `warning` |
+  |---|---|---|
+  | members | `member_up`, `member_left`, `member_responsive` | `member_down`, `member_unresponsive`, `link_down`, `duplicate_name`, `too_many_nodes`, `refutation_failed` |
+  | bootstrap | `bootstrap_delayed`, `bootstrap_unlisted` | `bootstrap_blocked`, `bootstrap_stalled`, `bootstrap_timed_out`, `group_ended`, `group_stranded`, `group_yielded`, `groups_split` |
+  | joining without voters | `join_delayed` | `join_stalled`, `join_timed_out` |
+  | Raft | `leader_elected`, `quorum_restored` | `quorum_lost`, `voters_missing`, `handover_failed`, `diskless_voter`, `keys_at_risk`, `high_latency`, `store_nearly_full` |
+  | this node | `lease_confirmed`, `disk_recovered` | `lease_expired`, `disk_stalled` |
+  | witness | `witness_recovered` | `witness_unavailable`, `witness_blocks`, `took_over`, `group_forked` |
+  | placed work | `singleton_active`, `work_owned` | `singleton_lost`, `work_unowned`, `work_restarted` |
+
+  The only event at the level `error` is `bootstrapped_without`.
+
+  A deploy logs none of these warnings, except in
+  [the first deploy](deploying.md#the-first-deploy). It may warn of children that move without
+  `handoff/1`.
+
+  Beyond 30 messages on one topic in a minute, a `suppressed` warning counts the rest.
 
   ## Other events
 

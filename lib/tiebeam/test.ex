@@ -351,6 +351,8 @@ defmodule Tiebeam.Test do
   - `:children` - child specifications, started on each BEAM node after the cluster.
   - `:program` - the executable for Rust nodes. Required if there are any.
   - `:rust_args`, `:rust_env`, `:ready` - the `:args`, `:env` and `:ready` of `start_rust_node/1`.
+    If the program parses its command line, pass `rust_args: fn _node -> [] end`, because it gets
+    the CLI's flags otherwise.
   - `:cookie`, `:applications`, `:config`, `:env`, `:args`, `:logger_level` - as for
     `start_node/1`. All except `:cookie` apply only to BEAM nodes.
   """

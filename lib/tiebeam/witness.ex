@@ -25,6 +25,16 @@ defmodule Tiebeam.Witness do
   Each call runs in a new process, which is killed after five seconds. A call that raises, exits
   or is killed counts as an error, and a swap may still take effect afterwards.
 
+  ## Failures
+
+  [The guide](witness.md#when-something-fails) lists the common failures. These are the rare ones:
+
+  | failure | result |
+  |---|---|
+  | one of two nodes fails, and then the survivor, before the first node has rejoined | the first node lacks the survivor's writes, and waits. [Force a new Raft group](recovery.md#lost-quorum) on the first node, which restarts its work with higher tokens, or stop that node and let the record expire |
+  | one of three nodes crashes | the other two continue, and can use the witness once the crashed node has lost its vote: after 10 s, or after `replace_after:` if it has a data directory |
+  | all nodes stop gracefully, without data directories | a new node starts an empty group with higher tokens within seconds |
+
   ## Returning nodes and restored databases
 
   An old node that returns after a new group has started does no work. The old node joins the new
@@ -43,7 +53,8 @@ defmodule Tiebeam.Witness do
   ## Alternatives
 
   Oban's database peer and an advisory lock need no Erlang distribution, and work down to the last
-  node that reaches the database.
+  node that reaches the database. An advisory lock suits work that happens on the connection that
+  holds the lock, as in a migration.
 
   | | Oban's database peer | session advisory lock | witness |
   |---|---|---|---|

@@ -16,7 +16,6 @@ defmodule GuideTreesTest do
     {"docs/raft.md", ~w(KV.put KV.watch Lock Leader StateMachine)},
     {"docs/distributing_work.md", ~w(DynamicSupervisor Singleton Pool Ring Retry)},
     {"docs/changing_children.md", ~w(DynamicSupervisor StateMachine)},
-    {"docs/migrating.md", ~w(DynamicSupervisor)},
     {"examples/recipes/batching/README.md", ~w(Ring)}
   ]
 

@@ -7,6 +7,7 @@
 # - `test/packaging/installation_test.exs`: the "Getting started" guide, step by step, and the Rust
 #   blocks of all pages, outside the workspace.
 # - `test/manual/getting_started_test.exs`: the failover in that guide.
+# - `test/manual/without_voters_test.exs`: the gateway's guide.
 # - `test/manual/operations_doc_test.exs`: the table of Prometheus metrics.
 # - `test/manual/examples_test.exs`: `examples/`.
 defmodule GuidesTest do
@@ -27,8 +28,8 @@ defmodule GuidesTest do
            &Path.wildcard(Path.join(@root, &1))
          )
 
-  # The rows of docs/limits.md, each with the definitions of its limit: a source file, and the
-  # text before the number.
+  # The rows of docs/limits.md and of the modules that it names, each with the definitions of its
+  # limit: a source file, and the text before the number.
   @sizes [
     {"names and group memberships per node",
      [
@@ -346,13 +347,26 @@ defmodule GuidesTest do
     end
   end
 
+  test "the manual is within its budget of words" do
+    assert File.read!(Path.join(@root, "CONTRIBUTING.md")) =~ "budget is 38,000 words"
+    pages = [Path.join(@root, "README.md") | @guides]
+    assert Enum.sum(for path <- pages, do: length(String.split(File.read!(path)))) <= 38_000
+  end
+
   test "the upgrading page names the release that the tests upgrade" do
     page = File.read!(Path.join(@root, "docs/upgrading.md"))
     assert page =~ "which is commit `#{Support.ReleasedBuild.commit()}`."
   end
 
   test "the limits page matches the code" do
-    limits = limits(Path.join(@root, "docs/limits.md"))
+    references =
+      for module <- [Tiebeam.Registry, Tiebeam.Leader, Tiebeam.Placement, Tiebeam.RustService],
+          {_module, text} <- documentation(module),
+          do: text
+
+    limits =
+      Enum.flat_map([File.read!(Path.join(@root, "docs/limits.md")) | references], &limits/1)
+
     assert Enum.sort(Enum.map(limits, &elem(&1, 0))) == Enum.sort(Enum.map(@sizes, &elem(&1, 0)))
     limits = Map.new(limits)
 
@@ -476,11 +490,11 @@ defmodule GuidesTest do
   end
 
   # Returns each row with its limit as a number: `| value | 120 KiB | |` is {"value", 122_880}.
-  defp limits(path) do
+  defp limits(text) do
     pattern = ~r/^\| ([^|]+) \| ([\d,]+) ?(bytes|KiB|MiB|) \| [^|]*\|$/m
     units = %{"" => 1, "bytes" => 1, "KiB" => 1024, "MiB" => 1024 * 1024}
 
-    for [_, row, number, unit] <- Regex.scan(pattern, File.read!(path)),
+    for [_, row, number, unit] <- Regex.scan(pattern, text),
         do: {row, integer(number) * Map.fetch!(units, unit)}
   end
 

@@ -41,8 +41,14 @@ defmodule OperationsDocTest do
   end
 
   defp documented_metrics do
-    [table] = Regex.run(~r/^\| metric \|.*?\n\n/ms, File.read!("docs/monitoring.md"))
-    cells = for [_, cell] <- Regex.scan(~r/^\| ([^|]+) \|/m, table), do: cell
+    {:docs_v1, _, _, _, %{"en" => reference}, _, _} = Code.fetch_docs(Tiebeam.Metrics)
+
+    cells =
+      for text <- [File.read!("docs/monitoring.md"), reference],
+          [table] = Regex.run(~r/^\| metric \|.*?\n\n/ms, text),
+          [_, cell] <- Regex.scan(~r/^\| ([^|]+) \|/m, table),
+          do: cell
+
     Enum.sort(for cell <- cells, [name] <- Regex.scan(~r/tiebeam_\w+/, cell), do: name)
   end
 end

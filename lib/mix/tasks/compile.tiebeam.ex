@@ -24,11 +24,16 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   file that tar or `rsync -a` has replaced by an older one, so Mix cleans that crate. It also cleans
   a path dependency that Cargo has built without Mix in the same directory.
 
+  On macOS 27, `mis-aligned LINKEDIT`, or `can't find crate` for a procedural macro, means that
+  Rust has damaged a library by stripping it. That can happen in your own Cargo workspace, or if
+  you set `RUSTFLAGS`. Use Rust 1.98 or later, or add `-C strip=none` to `RUSTFLAGS`.
+
   ## Options of a service
 
   - `:path` - the directory of the crate. Default: `"native/<name>"`.
   - `:profile` - the Cargo profile. Default: `"release"` if `Mix.env/0` is `:prod`, as it is by
-    default for a dependency, else `"dev"`.
+    default for a dependency, else `"dev"`. An optimized build takes minutes: for a debug build of
+    a dependency's services, write `{:geo, path: "../geo", env: :dev}`.
   - `:cargo_args` - further arguments for `cargo build`. Only these can turn off the
     [overflow checks](services.md#release) of all dependencies:
     `["--config", ~S(profile.release.package."*".overflow-checks=false)]`. Default: `[]`.
@@ -88,10 +93,13 @@ defmodule Mix.Tasks.Compile.Tiebeam do
   `mix deps.compile tiebeam --force`. One build works on OTP 25 and later. A rebar3 project can
   depend on the package through the rebar_mix plugin.
 
-  Tiebeam refuses to load a NIF that was built from other Rust sources than the dependency has. To
-  patch the NIF, edit the dependency, and set `TIEBEAM_BUILD=1` if it is from Hex. Or build your
-  own copy with `cargo build --release` in `native/tiebeam_nif`, and with `TIEBEAM_NIF_DIGEST` set
-  to the digest that the error names. The next version with other sources refuses it again.
+  Tiebeam refuses to load a NIF that was built from other Rust sources than the dependency has. Run
+  `cargo clean` before you rebuild the file for `TIEBEAM_NIF`.
+
+  To patch the NIF, edit the dependency, and set `TIEBEAM_BUILD=1` if it is from Hex. Or build
+  your own copy with `cargo build --release` in `native/tiebeam_nif`, and with
+  `TIEBEAM_NIF_DIGEST` set to the digest that the error names. The next version with other sources
+  refuses it again.
 
   ## Skipping the NIF
 

@@ -19,8 +19,8 @@ defmodule Tiebeam.Plug.Health do
   | `/ready` | 200 if this node can take work, and the next node may restart | restart scripts |
   | `/metrics` | `Tiebeam.Metrics.prometheus/1` | Prometheus |
 
-  A check that fails responds with 503 and the reasons. [Monitoring](monitoring.md#checks) has the
-  details. The paths are unauthenticated, and all but `/serving` can reveal node names.
+  A check that fails responds with 503 and the reasons. [Monitoring](monitoring.md#checks) says how
+  to use each. The paths are unauthenticated, and all but `/serving` can reveal node names.
   `Tiebeam.Plug` serves them with the status page, behind your own authentication.
 
   Neither Plug nor Phoenix is a dependency: only `call/2` needs `Plug.Conn`. With any other
@@ -48,6 +48,43 @@ defmodule Tiebeam.Plug.Health do
   A *listed* node is a node that discovery, `join:` or `voters:` names. In this table, *peers* are
   the nodes that the same rollout could stop: BEAM nodes for a BEAM node, and Rust nodes for a Rust
   node.
+
+  A BEAM application counts as starting until its boot has finished, and as stopping once it
+  receives SIGTERM. A Rust application reports that it is starting with `Node::set_starting`, and
+  counts as stopping once it drains or leaves. A supervisor with `consistency: :eventual` also
+  delays `/serving`, for at most a minute, until it has copied the list of children.
+
+  ## Health and readiness
+
+  **`/health`** fails, with a line for each reason, if the node:
+
+  - is overloaded, or no longer participates in its cluster or Raft group;
+  - sees no leader, and either no quorum of the voters or no majority of the last stable
+    membership;
+  - is in a Raft group that yields to another group, or has seen two groups working for 15 s;
+  - is a Rust node that waits to restart failed work, or whose ring has a poisoned lock;
+  - has a singleton, pool worker, ring partition or state machine that
+    [keeps failing](monitoring.md#failing-work);
+  - sees a child or partition, on any node, that
+    [cannot start with its stored state](changing_children.md#a-state-that-cannot-be-read);
+  - has suspended its work because the witness is unavailable;
+  - sees a stored child, on any node, whose module, function or factory does not exist;
+  - cannot use its Raft group for any other reason for 5 s, or has not joined after a minute.
+
+  **`/ready`** means that the node can take work and the next node can restart. With voters, the
+  node must have joined the Raft group, as in the first row of
+  [the table above](#module-when-a-node-gets-traffic). So unlike `/serving`, this check keeps
+  failing on a node that starts without a quorum. The check also fails if the node is overloaded,
+  has a stalled disk, has stopped participating, or sees no majority, and if its Raft group
+  yields.
+
+  Other problems of the Raft group do not fail `/ready`, so check `/health` too before a restart.
+  The plug's `members:` and `leader:` (Rust: `min_members`, `require_leader`) also require a
+  number of live members, or a known leader. A Rust node with voters requires a leader by default.
+
+  Whatever its status, `/ready` adds the line `singletons cannot run: ...` while the Raft group is
+  unavailable on the node. `Tiebeam.health/1` returns the same reason, for which
+  [Troubleshooting](troubleshooting.md) has remedies.
 
   ## Options
 

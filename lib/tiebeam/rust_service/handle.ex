@@ -7,8 +7,9 @@ defmodule Tiebeam.RustService.Handle do
       :ok = Tiebeam.RustService.Handle.close(regex)
 
   Any process on any node may use a handle. One from `Handle::collected` stays open while anything
-  on the caller's VM refers to it. One from `Handle::new` stays open until its owner exits, which
-  at first is the caller. See [Handles](services.md#handles).
+  on the caller's VM refers to it: a copy on another node or in a binary does not keep it open. One
+  from `Handle::new` stays open until its owner exits, which at first is the caller. See
+  [Handles](services.md#handles).
 
   ## Garbage collection
 

@@ -20,8 +20,10 @@ defmodule Tiebeam.Witness.Postgres do
   Give either `:repo` or `:connection`. Start it before the cluster, so that it stops afterwards.
 
   - `:repo` - an Ecto repo for the primary database. While it runs, the witness keeps one more
-    connection with the same settings, and uses the repo's pool only if that one is down.
-  - `:connection` - the name or pid of a Postgrex connection.
+    connection with the same settings, and uses the repo's pool only if that one is down. A node
+    can thus take over while slow queries hold the whole pool.
+  - `:connection` - the name or pid of a Postgrex connection. If a pooler such as PgBouncer can run
+    out of connections, give the witness one that bypasses the pooler.
   - `:prefix` - the schema of the table. By default, the search path decides.
   """
 

@@ -28,6 +28,20 @@
 //! A variable that is probably a mistake gets a warning: an unknown `TIEBEAM_*` name, a duration
 //! that looks like milliseconds, a variable that was not expanded, a trailing comment, and quotes or
 //! whitespace around the cookie. Variables that the build or Kubernetes sets get none.
+//!
+//! Your own log calls and Rust's panic hook write on the calling thread, so a stalled pipe blocks
+//! that process, while the checks pass. Give your subscriber a `tracing_appender::non_blocking`
+//! writer, and log panics through the subscriber:
+//!
+//! ```no_run
+//! std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
+//! ```
+//!
+//! # Runtimes
+//!
+//! A `current_thread` runtime only runs inside `block_on`. If nothing drives the runtime, the node
+//! joins, but its rings own no partitions. A synchronous program should keep a multi-threaded
+//! runtime.
 
 mod environment;
 mod error;

@@ -185,7 +185,7 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// [concurrent calls](Process::reply_concurrently) are not polled, but the tasks and threads that
 /// it has spawned run on. So does code between two `await`s, which after a pause may run beside the
 /// child's successor. Send the [`token`](Self::token) with writes to other systems, so that they
-/// can reject those of a former owner.
+/// can reject those of a former owner. A suspended callback's timeouts run on.
 ///
 /// # Failures
 ///

@@ -42,6 +42,15 @@ const NAME_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// How a node uses epmd.
+///
+/// The embedded epmd exits with its node. That node logs which other nodes can then no longer be
+/// found. Another Rust node on the host takes over in about two seconds. If only BEAM nodes remain,
+/// run `epmd -daemon`; the nodes register again automatically. Running epmd as a system service
+/// avoids these gaps.
+///
+/// The embedded epmd listens on loopback and on its node's listen address, or on the addresses in
+/// `ERL_EPMD_ADDRESS`. A node such as `app@127.0.0.1` therefore hides all nodes of its host from
+/// other hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EpmdMode {
     /// Use the local epmd. If none is running, run an embedded one until this node stops.

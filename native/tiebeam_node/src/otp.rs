@@ -1,4 +1,12 @@
 //! OTP kernel services: RPC, `:global` and `:pg`.
+//!
+//! # Inspecting a Rust node
+//!
+//! `:sys.get_state/1` returns what a server's `state` callback returns. Tiebeam's own processes
+//! refuse system messages. `:erlang.process_info/2`, `:os.getpid/0` and `:erlang.memory/0` work by
+//! RPC, and Phoenix LiveDashboard shows the uptime and the processes. What Rust lacks, such as
+//! heaps, reductions and stack traces, is zero, empty or `:undefined`. A process's `:memory` counts
+//! only its queued remote messages, and the node's `:total` is its resident memory on Linux.
 
 // OTP's kernel services, as far as other nodes use them. A service is better absent than partial: a
 // monitor on an unknown name gets `noproc` immediately, so callers fail instead of hanging. The

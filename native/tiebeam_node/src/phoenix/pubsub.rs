@@ -270,7 +270,7 @@ impl PubSub {
 
     /// Returns a handle that uses a custom dispatcher module, like the last argument of
     /// `Phoenix.PubSub.broadcast/4`. The module must exist on all BEAM nodes. Rust subscribers
-    /// receive every message regardless.
+    /// receive every message regardless. By default, each node's `:dispatcher` option applies.
     #[must_use]
     pub fn with_dispatcher(&self, module: Atom) -> Self {
         Self {

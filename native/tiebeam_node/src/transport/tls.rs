@@ -31,6 +31,14 @@ pub(crate) use rustls::{Tls, TlsStream};
 /// after they change. If the new files are invalid, the node logs a warning and keeps the old ones.
 /// Outgoing connections always verify the peer. Otherwise a man in the middle could relay the
 /// cookie handshake, and then read and inject messages.
+///
+/// TLS 1.2 and 1.3 are supported. A BEAM node renegotiates a TLS 1.2 connection after 2^28 records,
+/// which a Rust node refuses, so the connection closes.
+///
+/// Every certificate but the root must be X.509 version 3. A certificate for an IP address must
+/// list it both as an IP name and as a DNS name, because OTP 25 looks only among the DNS names, and
+/// Rust nodes only among the IP names. If node names contain addresses, a certificate for a
+/// service's name fails the host check, also for `bin/my_app rpc`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[must_use]

@@ -15,6 +15,27 @@ use crate::node::process::{Destination, Signal, signal};
 
 /// A local process with a blocking API, for use on an OS thread. It exits in the same ways as a
 /// [`Process`](crate::Process).
+///
+/// ```no_run
+/// use tiebeam_node::prelude::*;
+///
+/// async fn start_printer(node: &Node, cluster: &ClusterHandle) -> Result<(), CallbackError> {
+///     let process = node.spawn_thread_process()?;
+///     cluster.groups().join("printers", process.pid()).await?;
+///     std::thread::spawn(move || {
+///         // Returns None once the node has stopped.
+///         while let Some(signal) = process.recv() {
+///             if let Signal::Call(call) = signal {
+///                 let status = std::process::Command::new("lp").arg("receipt.txt").status();
+///                 let _ = call.reply(&status.is_ok_and(|status| status.success()));
+///             }
+///         }
+///     });
+///     Ok(())
+/// }
+/// ```
+///
+/// No supervisor restarts such a process, and a drain does not wait for its calls.
 #[must_use = "a process exits when it is dropped"]
 pub struct ThreadProcess {
     node: Node,
