@@ -43,10 +43,10 @@ type Pinned = ((&'static str, Mutant), Rule, u64);
 
 const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(raft, LapseDestroys), Rule::Suspension, 21),
-    (mutant!(raft, StallCounted), Rule::Suspension, 8861),
+    (mutant!(raft, StallCounted), Rule::Suspension, 10681),
     (mutant!(partition, IgnoresSuspend), Rule::Suspension, 61),
     (mutant!(raft, UnfencedWrite), Rule::Fencing, 708),
-    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 6389),
+    (mutant!(raft, ResumeAfterOtherOwner), Rule::Fencing, 6789),
     (mutant!(partition, IgnoresReservation), Rule::Fencing, 60),
     (mutant!(partition, DeletesFailing), Rule::Retention, 6),
     (mutant!(partition, NeverWarnsLinks), Rule::Retention, 60),
@@ -57,7 +57,7 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
     (mutant!(replica, NoSync), Rule::Handoff, 4015),
     (mutant!(replica, RepliesEarly), Rule::Durability, 1194),
     (mutant!(replica, LaterStartWins), Rule::Durability, 436),
-    (mutant!(partition, NeverDetaches), Rule::Handoff, 1920),
+    (mutant!(partition, NeverDetaches), Rule::Handoff, 2060),
     (mutant!(raft, UnpacedBulk), Rule::Handoff, 305),
     (
         mutant!(partition, ExitsWithoutReplies),
@@ -68,7 +68,7 @@ const SUPERVISOR_MUTANTS: &[Pinned] = &[
 ];
 
 const LIVES_MUTANTS: &[Pinned] = &[
-    (mutant!(replica, ForgetsExits), Rule::Lives, 142),
+    (mutant!(replica, ForgetsExits), Rule::Lives, 202),
     (mutant!(replica, ExitEndsOlderCopy), Rule::Lives, 42),
     (mutant!(replica, DeniesEarly), Rule::Lives, 242),
     (mutant!(partition, IgnoresReservation), Rule::Lives, 2440),
@@ -104,7 +104,7 @@ const RING_MUTANTS: &[Pinned] = &[
 const RING_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, UnreachedKeepsShare), Rule::Liveness, 0)];
 
 /// Other work gives up its claims with the lease, whether or not the session lasts.
-const SUPERVISOR_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, DeafNodeRenews), Rule::Liveness, 58)];
+const SUPERVISOR_LINK_MUTANTS: &[Pinned] = &[(mutant!(raft, DeafNodeRenews), Rule::Liveness, 178)];
 
 const PLATFORM_MUTANTS: &[Pinned] = &[
     (mutant!(raft, ClaimUntilFreed), Rule::Suspension, 34),
