@@ -35,7 +35,7 @@ defmodule Tiebeam.Placement do
     - `threshold: slots` - no rebalancing while the largest and smallest shares differ by at most
       this number. Default: 1, for even shares.
     - `max_concurrent: slots` - the maximum number of slots that move off a node concurrently.
-      Default: all.
+      Default: all, in rounds of 64.
     - `cooldown: ms` - the minimum interval between a node's rebalancing moves. Default: 0.
 
   A slot is a partition of a ring or a replica of a pool, numbered from 0.

@@ -6,21 +6,26 @@ defmodule Tiebeam.Placement.Reconciler do
 
   alias Tiebeam.{Native, Table}
 
+  # A snapshot may score each free slot for each node. This many take about two milliseconds.
+  @max_scores 32_768
+
   # `node` is the node name that the reconciler was created with. `timer` includes its deadline.
-  @enforce_keys [:resource, :node, :origin]
+  @enforce_keys [:resource, :node, :origin, :slots]
   defstruct @enforce_keys ++ [:timer]
 
   @type t :: %__MODULE__{
           resource: Native.reconciler(),
           node: node,
           origin: integer,
+          slots: pos_integer,
           timer: {reference, deadline :: non_neg_integer} | nil
         }
 
   @spec new(Native.reconciler_settings()) :: t
   def new(settings) do
     resource = Native.reconciler_new(settings)
-    %__MODULE__{resource: resource, node: node(), origin: System.monotonic_time(:microsecond)}
+    origin = System.monotonic_time(:microsecond)
+    %__MODULE__{resource: resource, node: node(), origin: origin, slots: settings.slots}
   end
 
   @doc "Returns `false` once the node's name has changed."
@@ -32,14 +37,19 @@ defmodule Tiebeam.Placement.Reconciler do
   def step(reconciler, event) do
     now = System.monotonic_time(:microsecond) - reconciler.origin
 
-    # The manager routes calls, which must not wait for a switch of threads after each event.
     {actions, deadline} =
-      if is_tuple(event) and elem(event, 0) == :snapshot and Native.Dirty.available?(),
+      if long?(reconciler, event) and Native.Dirty.available?(),
         do: Native.reconciler_step_long(reconciler.resource, now, event),
         else: Native.reconciler_step(reconciler.resource, now, event)
 
     {actions, set_timer(reconciler, deadline, event)}
   end
+
+  # The manager routes calls, which wait for each switch of threads.
+  defp long?(reconciler, event) when elem(event, 0) == :snapshot,
+    do: reconciler.slots * length(elem(event, 1)) > @max_scores
+
+  defp long?(_reconciler, _event), do: false
 
   defp set_timer(%{timer: {_timer, deadline}} = reconciler, deadline, event) when event != :woke,
     do: reconciler

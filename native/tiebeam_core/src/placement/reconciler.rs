@@ -67,8 +67,10 @@ use window::Window;
 /// slot.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 
-/// Minimum interval between change-triggered table reads. One read may cover thousands of claims.
+/// Minimum interval between change-triggered table reads. A read covers all claims, so the interval
+/// grows with their number, or else the time of a drain would grow with its square.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_PER_SLOT: Duration = Duration::from_micros(100);
 
 /// Maximum interval between table reads: a fallback for missed change notifications.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -505,7 +507,9 @@ impl Reconciler {
         // Reading one slot is cheap, and callers may be waiting for its work.
         let shortest = match self.settings.is_eventual() {
             true => DEBOUNCE,
-            false => MIN_POLL_INTERVAL,
+            false => {
+                MIN_POLL_INTERVAL.max(POLL_INTERVAL_PER_SLOT.times(self.settings.slots as u64))
+            }
         };
         let poll_at = (now + DEBOUNCE).max(self.last_poll + shortest);
         self.next_poll = self.next_poll.min(poll_at);

@@ -8,9 +8,13 @@ use core::cmp::Reverse;
 use super::participant::Participant;
 use super::policy::Policy;
 use super::share::{Share, divide};
-use super::{Task, score};
+use super::{MAX_SLOTS, Task, score};
 use crate::identity::NodeName;
 use crate::time::Instant;
+
+/// Maximum number of slots that a node releases in one turn, if the policy sets no limit. All nodes
+/// release to a new one at once, and callers wait until that has started their slots.
+const MAX_CONCURRENT: usize = 64;
 
 /// A node's view of a task.
 #[derive(Debug, Clone, Copy)]
@@ -134,10 +138,12 @@ impl<'a> View<'a> {
             moves.under_way.remove(slot);
         }
         acquire.truncate(self.max_per_node().saturating_sub(owned.len()));
-        let budget = rebalance
-            .max_concurrent
-            .max(1)
-            .saturating_sub(moves.under_way.len());
+        let is_unlimited = rebalance.max_concurrent >= MAX_SLOTS;
+        let budget = match is_unlimited {
+            true => MAX_CONCURRENT,
+            false => rebalance.max_concurrent.max(1),
+        };
+        let budget = budget.saturating_sub(moves.under_way.len());
 
         let share = spread.shares.iter().find(|share| share.node == me);
         let (quota, retained) = share.map_or((0, 0), |share| (share.quota, share.retained));
@@ -166,8 +172,10 @@ impl<'a> View<'a> {
         let forced = release.len();
         release.extend(rest.drain(..desired));
         moves.manual = manual && release.len() > budget;
+        // The cooldown follows the whole move, unless the policy has divided it.
+        let continues = is_unlimited && release.len() > budget;
         release.truncate(budget);
-        if release.len() > forced {
+        if release.len() > forced && !continues {
             moves.last = Some(now);
         }
         let optional = release.iter().skip(forced).copied().collect();

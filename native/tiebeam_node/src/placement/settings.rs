@@ -133,7 +133,8 @@ impl Rebalance {
         self
     }
 
-    /// Sets the maximum number of concurrent slot moves per node. Unlimited by default.
+    /// Sets the maximum number of concurrent slot moves per node. By default, all move, in
+    /// rounds of 64.
     #[must_use]
     pub fn max_concurrent(mut self, slots: usize) -> Self {
         self.max_concurrent = slots;

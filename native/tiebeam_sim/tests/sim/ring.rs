@@ -1,5 +1,6 @@
 //! Ring simulations: random worlds satisfy every rule, and the rules catch each mutant.
 
+use tiebeam_core::placement::MAX_SLOTS;
 use tiebeam_core::placement::reconciler::Mutation;
 use tiebeam_sim::ring::{Mutant, Rule, Scenario, World, run_seeds};
 
@@ -8,6 +9,16 @@ use crate::seed;
 macro_rules! reconciler {
     ($name:ident) => {
         Mutant::Reconciler(|it| it.mutation = Some(Mutation::$name))
+    };
+}
+
+/// A mutant that also lacks the default limit on the moves of one turn, which would mask it.
+macro_rules! unlimited {
+    ($name:ident) => {
+        Mutant::Reconciler(|it| {
+            it.mutation = Some(Mutation::$name);
+            it.policy.rebalance.max_concurrent = MAX_SLOTS - 1;
+        })
     };
 }
 
@@ -83,13 +94,13 @@ fn slow_release_must_not_be_killed() {
 
 #[test]
 fn join_must_not_kill_the_partitions_of_a_large_ring() {
-    let mutant = reconciler!(KillsSlowRelease);
+    let mutant = unlimited!(KillsSlowRelease);
     assert_caught(World::large(242), mutant, Scenario::Join, Rule::States);
 }
 
 #[test]
 fn large_ring_must_release_in_turns() {
-    let mutant = reconciler!(ReleasesAllAtOnce);
+    let mutant = unlimited!(ReleasesAllAtOnce);
     assert_caught(World::large(0), mutant, Scenario::Join, Rule::Availability);
 }
 

@@ -947,6 +947,26 @@ fn participant_without_a_supervisor_outlasts_its_restart_limit() {
 }
 
 #[test]
+fn large_ring_is_read_less_often_and_rebalanced_in_rounds() {
+    let mut driver = Driver::new(settings(4096));
+    let mut claims = claimed(&driver.wait(SETTLE));
+    while let Some(slot) = claims.pop() {
+        claims.extend(claimed(&driver.grant(slot, slot as u64 + 1)));
+        claims.extend(claimed(&driver.handle(Event::Started(slot))));
+    }
+    driver.wait(Duration::from_secs(1));
+    driver.join(Participant::default());
+    assert_eq!(driver.reconciler.moves.under_way.len(), 64);
+    assert_eq!(
+        driver.reconciler.moves.last, None,
+        "no cooldown between rounds"
+    );
+    driver.handle(Event::Changed);
+    let reconciler = &driver.reconciler;
+    assert!(reconciler.next_poll.since(reconciler.last_poll) > Duration::from_millis(400));
+}
+
+#[test]
 fn failed_partition_restarts_under_new_claim() {
     let mut driver = Driver::with_slots(settings(1));
     driver.reconciler = driver.reconciler.supervising();
