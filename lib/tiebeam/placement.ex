@@ -85,7 +85,7 @@ defmodule Tiebeam.Placement do
   | failure | result |
   |---|---|
   | an Elixir partition keeps failing to start | it moves to another node, or is retried, and `/health` fails |
-  | a pool, or a Rust ring, exceeds its restart limit on a node | other nodes take over. In Elixir, your supervisor restarts the pool. In Rust, the pool or ring rejoins with backoff, and `/health` fails until then |
+  | a pool, or a Rust ring, exceeds its restart limit on a node | other nodes take over. In Elixir, your supervisor restarts the pool. In Rust, the node takes no new work for a backoff, and `/health` fails until then |
 
   ## Limits
 

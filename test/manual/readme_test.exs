@@ -16,7 +16,7 @@ defmodule ReadmeTest do
     {"name registrations, 16 callers", {@names, "Tiebeam"}, {@names, "syn"}},
     {"starting 10,000 children", {@start, "Tiebeam"},
      [{@start, "Horde"}, {@start, "ProcessHub"}]},
-    {"recovering a killed node's children", {@recovery, "Tiebeam"}, {@recovery, "Horde"}},
+    {"recovering a killed node's share of them", {@recovery, "Tiebeam"}, {@recovery, "Horde"}},
     {"service calls with #{@tiny}", {@tiny, "service"}, [{@tiny, "port"}, {@tiny, "dirty NIF"}]},
     {"service calls with #{@structs}", {@structs, "service"},
      [{@structs, "port"}, {@structs, "dirty NIF"}]}

@@ -146,7 +146,8 @@ fn prefix(tag: &str, supervisor: &Name, partition: Option<u32>) -> Vec<u8> {
 /// A moving child first finishes its callback and its deferred replies, while new requests wait.
 /// If a reply takes longer than a few seconds, the child serves them again until it has been sent,
 /// and then also awaits the replies that it has deferred meanwhile. If one takes 18 s (in a stop,
-/// 12 s), the open calls fail, which is logged.
+/// 12 s), the open calls fail, which is logged. Unless its node stops, the child stays until its
+/// state is stored. If the store has no room for it, the child serves again, and moves later.
 ///
 /// Up to 16 children per partition start concurrently, and one that a caller is waiting for starts
 /// immediately. A slow `init` therefore does not delay other children, and can itself start or call
