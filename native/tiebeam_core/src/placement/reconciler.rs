@@ -241,8 +241,8 @@ impl Reconciler {
     /// Like [`eager`](Self::eager), where each node that claims a slot is granted it. Two rules
     /// keep the nodes from claiming the same one:
     ///
-    /// - After a join, the next turn waits for a settled view, because the nodes may not have seen
-    ///   each other yet.
+    /// - After a join, turns wait for a settled view until the slots are balanced, because the nodes
+    ///   may not have seen each other or the same releases yet.
     /// - The slots of a node that leaves are assigned all at once, and not as they become free.
     #[must_use]
     pub fn eager_without_voters(mut self) -> Self {
@@ -648,7 +648,7 @@ impl Reconciler {
             return self.queue.extend(free);
         }
         let (turn, optional) = view.turn_excluding(me, now, &self.moves, false, declined);
-        self.is_eager |= self.is_racing;
+        self.is_eager |= self.is_racing && view.unsettled() == 0;
         (self.moves, self.replan_at) = (turn.moves, turn.again);
         (self.planned, self.backoff_until) = (true, None);
         // Release first, because other nodes are waiting. The slots to claim have no holder.

@@ -275,7 +275,7 @@ fn releases_lose_nothing_for_few_seeds() {
     check_seeds(
         run_release_seeds,
         &[Supervisor],
-        3 * CYCLE,
+        5 * CYCLE,
         RELEASE_EVENTS,
         1,
     );

@@ -880,24 +880,30 @@ fn eager_node_waits_for_joins_but_not_for_departures() {
 }
 
 #[test]
-fn node_without_voters_is_eager_only_after_a_settled_view() {
-    for (has_settled, expected) in [(false, 0), (true, 1)] {
-        let mut driver = Driver::new(settings(4));
+fn node_without_voters_is_eager_only_after_a_settled_and_balanced_view() {
+    let (balanced, reversed, skewed) = ([0, 1, 2], [2, 1, 0], [0, 0, 0]);
+    for (views, expected) in [
+        ([balanced, balanced], 3),
+        ([balanced, reversed], 0),
+        ([skewed, skewed], 0),
+    ] {
+        let mut driver = Driver::new(settings(3));
         driver.reconciler = driver.reconciler.eager_without_voters();
         let peers = [node("b@h"), node("c@h"), node("d@h")];
         let participants = peers.clone().map(|peer| (peer, Participant::default()));
         driver.snapshot.participants.extend(participants);
         let mut claims = Vec::new();
-        for round in 0..10 {
-            let holder = peers[if has_settled { 0 } else { round % 2 }].clone();
-            driver.snapshot.holders = vec![Some(holder); 4];
+        for view in views.iter().cycle().take(10) {
+            driver.snapshot.holders = view.map(|index| Some(peers[index].clone())).to_vec();
             driver.handle(Event::Changed);
             claims.extend(claimed(&driver.wait(Duration::from_millis(200))));
         }
-        driver.snapshot.holders = vec![None; 4];
+        driver.snapshot.holders = vec![None; 3];
+        let participants = &mut driver.snapshot.participants;
+        participants.retain(|node, _| !peers.contains(node));
         driver.handle(Event::Changed);
         claims.extend(claimed(&driver.wait(Duration::from_millis(100))));
-        assert_eq!(claims.len(), expected);
+        assert_eq!(claims.len(), expected, "{views:?}");
     }
 }
 
