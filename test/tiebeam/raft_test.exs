@@ -99,10 +99,10 @@ defmodule Tiebeam.RaftTest do
       Process.flag(:trap_exit, true)
       child = %{id: :work, start: {Agent, :start_link, [fn -> :ok end]}}
 
-      assert {:error, {:no_group, "start the cluster" <> or_else}} =
+      assert {:error, {:no_group, text}} =
                Singleton.start_link(cluster: @cluster, name: "s", child: child)
 
-      assert or_else =~ "consistency: :eventual"
+      assert text =~ ~r/consistency: :eventual.*start the cluster/
       eventual = [cluster: @cluster, name: "s", child: child, consistency: :eventual, settle: 0]
       singleton = start_supervised!({Singleton, eventual})
       eventually(fn -> Singleton.status(singleton) == {:active, nil} end)
