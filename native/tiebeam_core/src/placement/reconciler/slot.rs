@@ -349,6 +349,8 @@ impl Reconciler {
         claim: Option<u64>,
         actions: &mut Vec<Action>,
     ) {
+        // Its move is over, even if no turn has seen it on another node.
+        self.moves.under_way.remove(&slot);
         self.slots.insert(slot, Slot::new(claim));
         if !self.participant.draining || self.settings.has_mutation(Mutation::DrainTakesGrants) {
             self.start(now, slot, actions);
